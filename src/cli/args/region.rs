@@ -128,7 +128,7 @@ Pulsar address.")]
     Verify(VerifyArgs),
     /// Finish a Pulsar migration, and answer GO (exit 0) or NO-GO (exit 1).
     ///
-    /// Run it after the applications have stopped at the source, with or without a running
+    /// Start it with --wait, or after the applications have stopped, with or without a running
     /// replicate --follow. It copies the rest, carries the subscriptions over with their individual
     /// acknowledgements, and compares both sides. What it could not check is NO-GO. It can be
     /// interrupted and run again.
@@ -197,6 +197,9 @@ Examples:
         /// Show it again every 2 s until interrupted. With --json, print one line each time
         #[arg(long)]
         watch: bool,
+        /// Show each partition, instead of one line for those that are alike
+        #[arg(long)]
+        verbose: bool,
         /// Topics to show [default: all]
         #[arg(value_name = "TOPIC", value_parser = topic)]
         topics: Vec<String>,
@@ -215,6 +218,9 @@ Examples:
     Why {
         #[command(flatten)]
         at: RegionArg,
+        /// Show each partition, instead of one line for those that are alike
+        #[arg(long)]
+        verbose: bool,
         /// Topics to explain [default: all]
         #[arg(value_name = "TOPIC", value_parser = topic)]
         topics: Vec<String>,

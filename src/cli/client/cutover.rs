@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
+use std::time::{Duration, Instant};
 
 use georepl::Absent;
 use georepl::admin::{BlockerReason, Cutover, PartitionEvidence, PolicyOutcome};
@@ -16,10 +17,12 @@ use crate::cli::args::CutoverArgs;
 use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
 use crate::control::protocol::{Command, CutoverRequest, LiveFlags, Run};
-use crate::control::{ATTACH_TIMEOUT, Exit, Failure};
+use crate::control::{ATTACH_TIMEOUT, Exit, Failure, say};
 
 /// Scripts wait for this line.
 const READY: &str = "ready: stop the applications";
+
+const LIST_INTERVAL: Duration = Duration::from_secs(3);
 
 pub(super) async fn run(args: CutoverArgs, interrupt: Interrupt) -> Result<Health, Failure> {
     let CutoverArgs { from, to, topics, subscriptions, accept, forward, full, terminate, .. } =
@@ -78,13 +81,43 @@ struct Announcer {
     is_json: bool,
     is_ready: bool,
     log: ProgressLog,
+    has_problem: bool,
+    /// The clients that were listed last, and when.
+    listed: Option<(Instant, Value)>,
 }
 
 impl Announcer {
     fn on_progress(&mut self, progress: &Value) {
         if progress["step"].is_string() {
             self.announce_ready(progress);
+            self.announce_problem(progress["problem"].as_str());
             self.log.update(show::progress(progress));
+            self.list_clients(&progress["connected"]);
+        }
+    }
+
+    fn announce_problem(&mut self, problem: Option<&str>) {
+        match (std::mem::replace(&mut self.has_problem, problem.is_some()), problem) {
+            (false, Some(cause)) => {
+                say(format_args!("warning: the switch cannot finish at the moment: {cause}"))
+            }
+            (true, None) => say("the switch is possible again"),
+            _ => {}
+        }
+    }
+
+    fn list_clients(&mut self, connected: &Value) {
+        let clients =
+            Vec::from_iter(connected.as_array().into_iter().flatten().filter_map(Value::as_str));
+        let is_due = self
+            .listed
+            .as_ref()
+            .is_none_or(|(time, listed)| listed != connected && time.elapsed() >= LIST_INTERVAL);
+        if is_due && !clients.is_empty() {
+            let lines =
+                Vec::from_iter(clients.iter().map(|client| paragraph(&format!("  {client}"))));
+            say(format_args!("still in use:\n{}", lines.join("\n")));
+            self.listed = Some((Instant::now(), connected.clone()));
         }
     }
 
@@ -218,12 +251,15 @@ fn next_steps(out: &mut dyn Write, report: &Cutover) -> io::Result<()> {
     let mut steps = Vec::new();
     if report.consumers_only || partitions.iter().any(|it| it.producers > 0) {
         steps.push(format!("start the consumers of these subscriptions on {to}"));
+        steps.push(format!(
+            "once they run, delete these subscriptions in {from}, or their backlog fills it"
+        ));
         steps.push("keep replicate --follow running".into());
         steps.push("run cutover again when the other applications move".into());
     } else {
         steps.push(format!("start the consumers on {to}, and then the producers"));
         if partitions.iter().any(|it| it.replicating) {
-            steps.push("stop the running replication".into());
+            steps.push("stop the running replication; if other topics follow, restart it with --except for these".into());
         }
         steps.push(format!(
             "run georepl remote remove {to} for these topics, with {from} as --region"

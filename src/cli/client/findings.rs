@@ -26,6 +26,13 @@ impl Group {
         write_lines(out, prefix, &self.lines(is_verbose))
     }
 
+    /// Without wrapping, so that a script can search them. It groups only if they are many.
+    pub(super) fn write_plain(&self, out: &mut dyn Write, is_verbose: bool) -> io::Result<()> {
+        self.lines(is_verbose || self.0.len() < SHOWN_PER_GROUP)
+            .iter()
+            .try_for_each(|line| writeln!(out, "{line}"))
+    }
+
     /// The first few under a heading.
     pub(super) fn write_under(
         &self,

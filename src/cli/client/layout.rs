@@ -24,6 +24,18 @@ pub(super) fn paragraph(text: &str) -> String {
     textwrap::fill(text, wrapping(width()).subsequent_indent("    "))
 }
 
+/// Wraps the lines that are too long, except those that may have a command to copy.
+pub(super) fn wrap_prose(text: &str) -> String {
+    let width = width();
+    let wrap = |line: &str| match console::measure_text_width(line) <= width
+        || line.contains("georepl ")
+    {
+        true => format!("{line}\n"),
+        false => paragraph(line) + "\n",
+    };
+    text.lines().map(wrap).collect()
+}
+
 #[derive(Clone)]
 pub(super) struct Table {
     header: Vec<String>,

@@ -52,11 +52,11 @@ pub(crate) async fn run(command: RegionCommand, interrupt: Interrupt) -> Result<
         On::Check(args) => check::run(args, interrupt).await,
         On::Cutover(args) => cutover::run(args, interrupt).await,
         On::Reload(args) => reload::run(args, interrupt).await,
-        On::Status { at, watch, topics, matching, output } => {
+        On::Status { at, watch, topics, matching, verbose, output } => {
             let command = Command::Status { topics }.matching(matching.globs());
             match watch {
-                true => status::watch(&at.region, command, &output, interrupt).await,
-                false => status::run(&at.region, command, &output, interrupt).await,
+                true => status::watch(&at.region, command, &output, verbose, interrupt).await,
+                false => status::run(&at.region, command, &output, verbose, interrupt).await,
             }
         }
         On::Quorums { at, set, output } => {
@@ -64,9 +64,13 @@ pub(crate) async fn run(command: RegionCommand, interrupt: Interrupt) -> Result<
             let report = call(&at.region, absent, Command::Quorums { set }, interrupt).await?;
             show::print(&report, &output, show::quorums)
         }
-        On::Why { at, topics, matching, output } => {
+        On::Why { at, topics, matching, verbose, output } => {
             let command = Command::Why { topics }.matching(matching.globs());
-            print_response(&at.region, command, &output, interrupt, show::why).await
+            let format: show::Format<_> = match verbose {
+                true => |out, report| show::why(out, report, true),
+                false => |out, report| show::why(out, report, false),
+            };
+            print_response(&at.region, command, &output, interrupt, format).await
         }
         On::StatsInternal { at, topic: Some(topic), .. } => {
             let (command, json) = (Command::StatsInternal { topic }, Output { json: true });

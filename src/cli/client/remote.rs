@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use georepl::admin::{RemoteChange, RemoteSummary, Remotes};
 
 use super::connection::print_response;
+use super::findings::Group;
 use super::layout::table;
 use super::show;
 use crate::cli::args::{Confirmation, PauseArgs, RemoteCommand};
@@ -118,7 +119,10 @@ fn changes(
 ) -> io::Result<Health> {
     let remote = &report.remote;
     for (topics, what) in [(&report.changed, changed), (&report.unchanged, unchanged)] {
-        topics.iter().try_for_each(|topic| writeln!(out, "{topic} to {remote}: {what}"))?;
+        let mut group = Group::default();
+        topics.iter().for_each(|topic| group.add(&format!("{topic} to {remote}"), what));
+        // A dry run shows what a pattern selects.
+        group.write_plain(out, !report.done)?;
     }
     failures(out, report)
 }

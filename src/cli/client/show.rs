@@ -3,19 +3,18 @@
 #![expect(clippy::ptr_arg, reason = "a format takes the type that its report is parsed into")]
 
 use std::collections::BTreeMap;
-use std::io::{self, Write};
-use std::time::{Duration, UNIX_EPOCH};
+use std::io::{self, IsTerminal, Write};
 
 use georepl::admin::{
-    Arrival, CursorMove, InternalStats, LedgerCheck, LedgerInfo, QuarantineSummary,
-    QuarantinedEntry, Quorums, Replicas, ReplicationStatus, Status,
+    CursorMove, InternalStats, LedgerCheck, LedgerInfo, QuarantineSummary, QuarantinedEntry,
+    Quorums, Replicas, ReplicationStatus,
 };
-use georepl::cursor::OWN_CURSORS;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::layout::{paragraph, table};
+use super::findings::Group;
+use super::layout::{paragraph, table, wrap_prose};
 use crate::cli::args::Output;
 use crate::cli::exit::Health;
 use crate::control::protocol::{
@@ -37,6 +36,8 @@ pub(super) fn print<T: DeserializeOwned>(
     let health = format(&mut text, &parse(report)?).expect("writing to memory succeeds");
     if output.json {
         text = format!("{report:#}\n").into_bytes();
+    } else if io::stdout().is_terminal() {
+        text = wrap_prose(&String::from_utf8_lossy(&text)).into_bytes();
     }
     let mut out = io::stdout().lock();
     match out.write_all(&text).and_then(|()| out.flush()) {
@@ -85,8 +86,7 @@ pub(super) fn progress(progress: &Value) -> String {
         return format!("{looked_at} of {} topics inspected", progress["of"]);
     }
     if let Some(connections @ 1..) = progress["connections"].as_u64() {
-        let first = progress["connected"][0].as_str().unwrap_or_default();
-        return format!("waiting for {connections} connections: {first}");
+        return format!("waiting for {connections} connections");
     }
     if let Some(step) = progress["step"].as_str() {
         let [done, of, copied, compared] =
@@ -118,12 +118,12 @@ pub(super) fn totals(topics: &[Value]) -> String {
     let sum = |field| topics.iter().filter_map(|it| it[field].as_u64()).sum::<u64>();
     let stalled = topics.iter().filter(|it| it["retrying"] == true || !it["failed"].is_null());
     let (published, backlog, stalled) = (sum("published"), sum("backlog"), stalled.count());
-    let bound =
-        if topics.iter().any(|it| it["backlog_unknown"] == true) { "at least " } else { "" };
+    let backlog = match topics.iter().any(|it| it["backlog_unknown"] == true) {
+        true => "backlog unknown".into(),
+        false => format!("{backlog} behind"),
+    };
     let topics = topics.len();
-    format!(
-        "{topics} topics: {published} entries published, {bound}{backlog} behind, {stalled} stalled"
-    )
+    format!("{topics} topics: {published} entries published, {backlog}, {stalled} stalled")
 }
 
 pub(super) fn published(out: &mut dyn Write, report: &Published) -> Shown {
@@ -225,7 +225,7 @@ pub(super) fn policies<'a>(
 }
 
 /// One line for each distinct text, with its topics. It is not wrapped, because it may have a command to copy.
-fn by_text(out: &mut dyn Write, notes: Vec<(&str, String)>) -> io::Result<()> {
+pub(super) fn by_text(out: &mut dyn Write, notes: Vec<(&str, String)>) -> io::Result<()> {
     let mut topics = BTreeMap::<_, Vec<_>>::new();
     for (topic, text) in notes {
         topics.entry(text).or_default().push(topic);
@@ -233,165 +233,12 @@ fn by_text(out: &mut dyn Write, notes: Vec<(&str, String)>) -> io::Result<()> {
     topics.iter().try_for_each(|(text, topics)| writeln!(out, "{}: {text}", some_of(topics)))
 }
 
-const NAMES_MAX: usize = 4;
-
 /// Names the first few. The JSON report has all.
 fn some_of(names: &[&str]) -> String {
-    match names.split_at_checked(NAMES_MAX - 1) {
+    match names.split_at_checked(3) {
         Some((first, rest @ [_, _, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
         _ => names.join(", "),
     }
-}
-
-/// The shards and the read paths of a Pulsar source, if it uses either.
-fn processes(out: &mut dyn Write, report: &Status) -> io::Result<()> {
-    let mut rows = table(&["topic", "cursor", "shard", "process", "reads from"]);
-    for topic in &report.topics {
-        for it in topic.cursors.iter().filter(|it| it.shard.is_some() || it.read_path.is_some()) {
-            let process = it.owner.as_deref().unwrap_or("none");
-            let path = it.read_path.as_deref().or_else(|| it.owner.as_ref().map(|_| "broker"));
-            let shard = it.shard.as_deref().unwrap_or_default();
-            rows.add_row([&*topic.topic, &it.cursor, shard, process, path.unwrap_or_default()]);
-        }
-        if topic.cursors.is_empty() && !topic.unowned.is_empty() {
-            rows.add_row([&*topic.topic, "none", "", "none", ""]);
-        }
-    }
-    if rows.is_empty() { Ok(()) } else { writeln!(out, "{rows}") }
-}
-
-pub(super) fn status(out: &mut dyn Write, report: &Status) -> Shown {
-    let Status {
-        region,
-        process,
-        healthy,
-        bookies,
-        under_replicated_ledgers,
-        topics,
-        warnings,
-        ..
-    } = report;
-    match process {
-        _ if report.pulsar => writeln!(out, "Pulsar cluster {region}")?,
-        Some(process) => writeln!(out, "region {region}, owned by process {process}")?,
-        None => writeln!(out, "region {region}, not owned by another process")?,
-    }
-    let mut rows = table(&["bookie", "state", "reason"]);
-    for bookie in bookies {
-        let reason = bookie.reason.clone().unwrap_or_default();
-        rows.add_row([&bookie.bookie, &name(bookie.state), &reason]);
-    }
-    if !report.pulsar {
-        writeln!(out, "{rows}")?;
-    }
-    if !under_replicated_ledgers.is_empty() {
-        const SHOWN: usize = 8;
-        let ledgers =
-            Vec::from_iter(under_replicated_ledgers.iter().take(SHOWN).map(u64::to_string))
-                .join(" ");
-        let more = if under_replicated_ledgers.len() > SHOWN { " and more" } else { "" };
-        writeln!(
-            out,
-            "under-replicated ledgers: {ledgers}{more}; see georepl ledger check {ledgers}"
-        )?;
-    }
-    let mut rows = table(&[
-        "topic",
-        "state",
-        "entries",
-        "bytes",
-        "cursor",
-        "mark-delete",
-        "backlog",
-        "quarantine",
-    ]);
-    let mut reasons = Vec::new();
-    for topic in topics {
-        reasons.extend(
-            topic
-                .reason
-                .as_ref()
-                .map(|reason| (&*topic.topic, format!("{}: {reason}", topic.state))),
-        );
-        let state = topic.state.clone();
-        let mut first =
-            [topic.topic.clone(), state, topic.entries.to_string(), topic.bytes.to_string()];
-        // Internal cursors are shown only if they have a problem.
-        let cursors = topic.cursors.iter();
-        let mut cursors = cursors
-            .filter(|it| {
-                report.pulsar || !it.cursor.starts_with(OWN_CURSORS) || it.reason.is_some()
-            })
-            .peekable();
-        if cursors.peek().is_none() {
-            rows.add_row(first.clone());
-        }
-        for cursor in cursors {
-            let mark_delete =
-                cursor.mark_delete.map_or_else(|| "none".to_owned(), |at| at.to_string());
-            let backlog = match cursor.backlog {
-                Some(backlog) if cursor.paused => format!("{backlog}, paused"),
-                Some(backlog) => backlog.to_string(),
-                None => "unknown".into(),
-            };
-            reasons.extend(
-                cursor
-                    .reason
-                    .as_ref()
-                    .map(|reason| (&*topic.topic, format!("{}: {reason}", cursor.cursor))),
-            );
-            let quarantine = cursor.quarantine.as_ref();
-            let quarantine = quarantine.map_or_else(String::new, |it| it.entries.to_string());
-            let rest = [cursor.cursor.clone(), mark_delete, backlog, quarantine];
-            rows.add_row(first.clone().into_iter().chain(rest));
-            // Only the first row has these columns.
-            first = Default::default();
-        }
-    }
-    writeln!(out, "{rows}")?;
-    by_text(out, reasons)?;
-    arrivals(out, report)?;
-    processes(out, report)?;
-    failovers(out, report)?;
-    for warning in warnings {
-        writeln!(out, "warning: {warning}")?;
-    }
-    Ok(if *healthy { Health::Healthy } else { Health::Unhealthy })
-}
-
-fn arrivals(out: &mut dyn Write, report: &Status) -> io::Result<()> {
-    let mut rows = table(&["topic", "peer", "last arrival"]);
-    for topic in &report.topics {
-        for Arrival { peer, last_arrival, .. } in &topic.received {
-            let time = last_arrival.map(|ms| UNIX_EPOCH + Duration::from_millis(ms));
-            let time = time.map(|time| humantime::format_rfc3339_seconds(time).to_string());
-            rows.add_row([&topic.topic, peer, time.as_deref().unwrap_or("unknown")]);
-        }
-    }
-    if rows.is_empty() { Ok(()) } else { writeln!(out, "received:\n{rows}") }
-}
-
-fn failovers(out: &mut dyn Write, report: &Status) -> io::Result<()> {
-    let mut rows = table(&[
-        "topic",
-        "cursor",
-        "subscription",
-        "would lose",
-        "would repeat",
-        "would skip",
-        "problem",
-    ]);
-    for topic in &report.topics {
-        for cursor in &topic.cursors {
-            for it in &cursor.subscriptions {
-                let names = [&topic.topic, &cursor.cursor, &it.subscription].map(String::clone);
-                let counts =
-                    [it.would_lose, it.would_repeat, it.would_skip].map(|it| it.to_string());
-                rows.add_row(names.into_iter().chain(counts).chain(it.problem.clone()));
-            }
-        }
-    }
-    if rows.is_empty() { Ok(()) } else { writeln!(out, "entries after a failover now:\n{rows}") }
 }
 
 pub(super) fn quorums(out: &mut dyn Write, Quorums { ensemble, write, ack }: &Quorums) -> Shown {
@@ -399,22 +246,23 @@ pub(super) fn quorums(out: &mut dyn Write, Quorums { ensemble, write, ack }: &Qu
     Ok(Health::Healthy)
 }
 
-pub(super) fn why(out: &mut dyn Write, statuses: &Vec<ReplicationStatus>) -> Shown {
+pub(super) fn why(
+    out: &mut dyn Write,
+    statuses: &Vec<ReplicationStatus>,
+    is_verbose: bool,
+) -> Shown {
     if statuses.is_empty() {
         writeln!(out, "no selected topic is replicated; see georepl replicate --help")?;
     }
-    let mut alike = BTreeMap::<_, Vec<_>>::new();
+    let mut groups = BTreeMap::<_, Group>::new();
     for it in statuses {
-        alike.entry((!it.stuck, &it.remote, &it.why)).or_default().push(&*it.topic);
+        let to = it.remote.as_ref().map_or_else(String::new, |remote| format!(" to {remote}"));
+        groups
+            .entry((!it.stuck, &it.remote))
+            .or_default()
+            .add(&format!("{}{to}", it.topic), &it.why);
     }
-    for ((_, remote, why), topics) in alike {
-        let to = remote.as_ref().map_or_else(String::new, |remote| format!(" to {remote}"));
-        if topics.len() > NAMES_MAX {
-            writeln!(out, "{}{to}: {why}", some_of(&topics))?;
-        } else {
-            topics.iter().try_for_each(|topic| writeln!(out, "{topic}{to}: {why}"))?;
-        }
-    }
+    groups.values().try_for_each(|group| group.write_plain(out, is_verbose))?;
     for ReplicationStatus { topic, remote, quarantine, .. } in statuses {
         let it = match remote {
             Some(remote) => format!("{topic} to {remote}"),

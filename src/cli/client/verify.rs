@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use georepl::replicator::verify::FindingKind;
 
 use super::connection::print_response;
+use super::findings::Group;
 use super::layout::table;
 use super::show::Format;
 use crate::cli::args::VerifyArgs;
@@ -41,6 +42,7 @@ fn show(out: &mut dyn Write, report: &Verified, ignore_backlog: bool) -> io::Res
         "not comparable",
     ]);
     let (mut lines, mut failed, mut matched) = (Vec::new(), 0, 0);
+    let mut backlogs = Group::default();
     for VerifiedTopic { topic, report, error } in topics {
         let mut note = |line: &str| lines.push(format!("{topic}: {line}"));
         let Some(it) = report else {
@@ -60,7 +62,12 @@ fn show(out: &mut dyn Write, report: &Verified, ignore_backlog: bool) -> io::Res
             it.trimmed_at_source + it.trimmed_at_remote + it.transactional,
         ];
         table.add_row([topic.clone()].into_iter().chain(counts.map(|count| count.to_string())));
-        it.findings.iter().for_each(|finding| note(&finding.describe(from, to)));
+        for finding in &it.findings {
+            match finding.kind {
+                FindingKind::Backlog => backlogs.add(topic, finding.describe(from, to)),
+                _ => note(&finding.describe(from, to)),
+            }
+        }
         if it.findings_truncated {
             note("further findings are counted but not listed");
         }
@@ -73,7 +80,10 @@ fn show(out: &mut dyn Write, report: &Verified, ignore_backlog: bool) -> io::Res
             ));
         }
         if it.matched == 0 && it.backlog > 0 && topics.len() > 1 {
-            note("if no rule sends this topic there, select the others by name or with --match");
+            backlogs.add(
+                topic,
+                "if no rule sends this topic there, select the others by name or with --match",
+            );
         }
         if it.transactional > 0 {
             let count = it.transactional;
@@ -90,6 +100,7 @@ fn show(out: &mut dyn Write, report: &Verified, ignore_backlog: bool) -> io::Res
     table.omit_columns(4, "0");
     writeln!(out, "entries from {from} to {to}:\n{table}")?;
     lines.iter().try_for_each(|line| writeln!(out, "{line}"))?;
+    backlogs.write_plain(out, false)?;
     if failed > 0 {
         writeln!(out, "{failed} of {} topics failed the comparison", topics.len())?;
         return Ok(Health::Unhealthy);

@@ -1,5 +1,7 @@
 //! The `status` command.
 
+mod text;
+
 use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, SystemTime};
 
@@ -23,9 +25,14 @@ pub(super) async fn run(
     location: &Location,
     command: Command,
     output: &Output,
+    is_verbose: bool,
     interrupt: Interrupt,
 ) -> Result<Health, Failure> {
-    show::print(&read(location, command, interrupt).await?, output, show::status)
+    show::print(&read(location, command, interrupt).await?, output, format(is_verbose))
+}
+
+fn format(is_verbose: bool) -> show::Format<georepl::admin::Status> {
+    if is_verbose { text::verbose } else { text::summary }
 }
 
 async fn read(
@@ -46,13 +53,14 @@ pub(super) async fn watch(
     location: &Location,
     command: Command,
     output: &Output,
+    is_verbose: bool,
     mut interrupt: Interrupt,
 ) -> Result<Health, Failure> {
     let mut report = Ok(read(location, command.clone(), interrupt.clone()).await?);
     loop {
         let (mut text, now) = (Vec::new(), humantime::format_rfc3339_seconds(SystemTime::now()));
         let health = match &report {
-            Ok(report) => show::status(&mut text, &show::parse(report)?),
+            Ok(report) => format(is_verbose)(&mut text, &show::parse(report)?),
             Err(failure) => writeln!(text, "{failure}").map(|()| Health::Unhealthy),
         };
         let (health, text) =
