@@ -196,8 +196,9 @@ fn advice_after_two_renewals_recovers_what_the_third_bookie_has() {
     }
     let advice = words(&site.on_west(&["consume", "orders"])).1;
     let command = advice.split_once("run georepl ").expect(&advice).1;
-    let command: Vec<_> = command.split(' ').take(6).collect();
-    assert_eq!(command[5], "--yes", "{advice}");
+    let mut command: Vec<_> = command.split(' ').take(5).collect();
+    assert!(words(&site.on_west(&command)).1.contains("can lose acknowledged entries"));
+    command.push("--yes");
 
     fs::rename(index(third), site.file("away")).unwrap();
     let refused = site.on_west(&command);

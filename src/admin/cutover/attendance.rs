@@ -30,6 +30,8 @@ struct Presence {
     /// When it last had a client.
     seen: Instant,
     expected_until: Instant,
+    /// How many clients an unload would disconnect, or has disconnected.
+    expected: usize,
 }
 
 impl Attendance {
@@ -41,7 +43,14 @@ impl Attendance {
         load: Load,
         clients: Vec<Blocker>,
     ) -> bool {
-        let mut new = Presence { clients, load, surveyed: now, seen: now, expected_until: now };
+        let mut new = Presence {
+            expected: clients.len(),
+            clients,
+            load,
+            surveyed: now,
+            seen: now,
+            expected_until: now,
+        };
         match self.0.get(topic) {
             None if new.clients.is_empty() => return false,
             None => {}
@@ -51,8 +60,12 @@ impl Attendance {
                 let was_expected = old.surveyed < (old.seen + CLOSING).max(old.expected_until);
                 new.expected_until = match was_unloaded && was_expected {
                     true => now + (now - old.seen).min(BACKOFF_MAX) + RECONNECTION,
+                    false if new.clients.len() >= old.expected => now,
                     false => old.expected_until,
                 };
+                if new.clients.is_empty() || new.expected_until > now {
+                    new.expected = old.expected;
+                }
                 if new.clients.is_empty() {
                     new.seen = old.seen;
                 }
@@ -100,6 +113,25 @@ mod tests {
         }
         assert_eq!(attendance.last_seen(), Some(start));
         attendance.awaited() == ["t"]
+    }
+
+    #[test]
+    fn stop_is_believed_again_once_all_clients_have_returned() {
+        for (returned, is_awaited) in [(1, true), (2, false)] {
+            let (mut attendance, start) = (Attendance::default(), Instant::now());
+            for (second, ledger, clients) in [(0, 7, 2), (30, 8, 0), (35, 8, returned), (36, 8, 0)]
+            {
+                let clients =
+                    vec![Blocker::new(BlockerReason::ProducerConnected, None, "p"); clients];
+                attendance.on_survey(
+                    "t",
+                    start + Duration::from_secs(second),
+                    (ledger, 0),
+                    clients,
+                );
+            }
+            assert_eq!(attendance.awaited() == ["t"], is_awaited);
+        }
     }
 
     #[test]

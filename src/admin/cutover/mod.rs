@@ -158,6 +158,7 @@ impl Admin {
                 flags: Mutex::default(),
                 progress: Mutex::default(),
                 replications: Mutex::default(),
+                early_departures: Mutex::default(),
                 attendance: Mutex::default(),
                 has_other_map: false.into(),
             };
@@ -273,7 +274,10 @@ impl Admin {
         let carried = || found.partitions.iter().flat_map(|it| &it.verdict.evidence.subscriptions);
         let is_unmatched = |glob: &&String| {
             let pattern = WildMatch::new(glob);
-            *glob != "*" && !carried().any(|it| pattern.matches(&it.subscription))
+            let mut departed = found.partitions.iter().flat_map(|it| it.facts.departures.keys());
+            *glob != "*"
+                && !carried().any(|it| pattern.matches(&it.subscription))
+                && !departed.any(|name| pattern.matches(name))
         };
         if let Some(glob) = run.remote.subscriptions.iter().find(is_unmatched) {
             let detail = format!("--subscription {glob:?} matches no examined subscription");

@@ -50,6 +50,9 @@ impl Run<'_> {
                 facts.failure =
                     facts.failure.map(|error| Error::new(ErrorKind::Unreachable, error));
             }
+            if let Some(error) = &facts.failure {
+                self.show_problem(Some(error.to_string()));
+            }
             baseline = facts.baseline.clone().filter(|_| pass == Pass::Last);
             if retries.follow(facts.failure.as_ref()).await {
                 continue;

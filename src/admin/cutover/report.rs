@@ -48,10 +48,12 @@ pub struct CutoverProgress {
     pub compared: u64,
     /// With [`CutoverOptions::wait`], the applications can be stopped now.
     pub ready: bool,
-    /// The first few clients that it waits for.
+    /// The first few clients that it waits for, with one for each topic and subscription.
     pub connected: Vec<String>,
     /// Their number, with one for each partition of a client.
     pub connections: usize,
+    /// What has gone wrong since `ready`, until a later pass succeeds.
+    pub problem: Option<String>,
 }
 
 /// Whether the applications can move to the remote, with the evidence.
@@ -232,7 +234,9 @@ impl BlockerReason {
 
     const fn remedy(self) -> &'static str {
         match self {
-            Self::NoMatch => "check the name with georepl topic list",
+            Self::NoMatch => {
+                "check the name; georepl topic list shows the topics, and georepl status their subscriptions"
+            }
             Self::UnsupportedTopic => "migrate it another way, and select only the other topics",
             Self::ProducerConnected => "stop the producer, and run cutover again",
             Self::ConsumerConnected => "stop the consumer, and run cutover again",
@@ -255,7 +259,7 @@ impl BlockerReason {
                 "raise the remote's retention and copy the topic again, or accept this if nothing reads the history"
             }
             Self::Policies => {
-                "remove the cause, or set it at the remote yourself, and run cutover again"
+                "remove the cause and run cutover again, or leave it to a later stage with --accept policies"
             }
             Self::Unchecked => "remove the cause, and run cutover again",
         }

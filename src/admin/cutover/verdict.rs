@@ -1,7 +1,7 @@
 //! Turns the facts about a partition into its counts, blockers and warnings. It does no I/O.
 
 use georepl_cursor::Place;
-use georepl_replicator::pulsar::failover::{Compaction, Failover, Settled};
+use georepl_replicator::pulsar::failover::{Compaction, Departure, Failover, Settled};
 use georepl_replicator::pulsar::{PulsarRemote, Threat};
 use wildmatch::WildMatch;
 
@@ -24,6 +24,18 @@ pub(super) struct Request<'a> {
     pub(super) is_full: bool,
     pub(super) is_consumers_only: bool,
     pub(super) carries_policies: bool,
+}
+
+impl Request<'_> {
+    /// A clean-up of the source looks like consumption, so only the same kind of move with the
+    /// subscription's exact name carries later acknowledgements.
+    pub(super) fn leaves_alone(self, name: &str, departure: Departure) -> bool {
+        let is_named = self.selection.iter().any(|glob| glob == name);
+        match departure.is_early {
+            true => !(is_named && self.is_consumers_only),
+            false => departure.is_cleared && !is_named,
+        }
+    }
 }
 
 #[derive(Clone, Default)]
@@ -218,9 +230,9 @@ impl Judge<'_> {
         for (name, departure) in &self.facts.departures {
             let is_consumed_there =
                 self.facts.remote_clients.consumers.iter().any(|it| it.0 == *name);
-            if departure.is_cleared && !is_consumed_there {
-                let detail = "the source has acknowledged entries since its GO, perhaps in a clean-up; select it with \
-                              --subscription to acknowledge them at the remote too";
+            if !departure.is_early && !is_consumed_there && selects(self.request.selection, name) {
+                let detail = "the source has acknowledged entries since its GO; accept this after a clean-up, \
+                              and name it with --subscription only if a consumer has processed them";
                 self.block_subscription(name, Reason::Unchecked, detail);
             } else {
                 self.warn(format!(
@@ -233,8 +245,10 @@ impl Judge<'_> {
     fn replication(&mut self) {
         let Some(Replication { anchor, failure }) = &self.facts.replication else { return };
         let Some(anchor) = anchor else {
-            return self
-                .block(Reason::NotCopied, failure.as_deref().unwrap_or("it was never replicated"));
+            return self.block(
+                Reason::NotCopied,
+                failure.as_deref().unwrap_or("it was never replicated; run replicate first"),
+            );
         };
         self.verdict.evidence.replicated = Some(anchor.place.to_string());
         self.verdict.evidence.in_flight = anchor.backlog;
@@ -300,7 +314,10 @@ impl Judge<'_> {
         }
         for name in &clients.subscriptions {
             let is_carried = costs.iter().any(|(_, cost)| cost.subscription == *name);
-            if !is_carried && !unselected.contains(name) {
+            if !is_carried
+                && !unselected.contains(name)
+                && !self.facts.departures.contains_key(name)
+            {
                 self.warn(format!(
                     "only the remote has the subscription {name}; delete it there unless it is \
                      used, or it retains every message"
@@ -536,7 +553,10 @@ impl Judge<'_> {
     }
 
     fn warn(&mut self, warning: impl ToString) {
-        self.verdict.evidence.warnings.push(warning.to_string());
+        let warning = warning.to_string();
+        if !self.verdict.evidence.warnings.contains(&warning) {
+            self.verdict.evidence.warnings.push(warning);
+        }
     }
 }
 

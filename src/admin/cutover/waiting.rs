@@ -1,10 +1,12 @@
 //! A cut-over that starts while the applications run. Live passes keep up with them, so that the last pass has
 //! little to read.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::FutureExt;
 use georepl_replicator::pulsar::failover::Subscriptions;
+use georepl_replicator::pulsar::partition_of;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Found;
@@ -20,7 +22,7 @@ const PASS_DELAY_MIN: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How often the last pass runs although no application shows, as when a TTL changes the source.
 const LAST_PASSES_MAX: u32 = 3;
-const SHOWN_CLIENTS: usize = 3;
+const SHOWN_CLIENTS: usize = 10;
 
 impl Admin {
     pub(super) async fn switch_when_stopped<'a>(
@@ -84,7 +86,7 @@ impl Admin {
         }
     }
 
-    /// Returns a pass that has found a lasting blocker. It outlasts an outage, and takes at most half of the time.
+    /// Returns a pass that has found a lasting blocker. It outlasts an outage, and takes about half of the time.
     async fn keep_up(&self, run: &Run<'_>, topics: &[String]) -> Found<'_> {
         use BlockerReason::{Differs, Gap, UnsupportedTopic, WouldLose};
         let mut delay = PASS_DELAY_MIN;
@@ -98,7 +100,12 @@ impl Admin {
             if examined.is_ok() && found.blockers(&run.options.accept).iter().any(is_lasting) {
                 return found;
             }
-            delay = start.elapsed().max(PASS_DELAY_MIN);
+            let blocker = found.blockers(&run.options.accept).into_iter().find(|it| !it.accepted);
+            run.show_problem(
+                examined.err().map(|error| error.to_string()).or_else(|| Some(blocker?.detail)),
+            );
+            // The length of a pass during an outage says nothing about its cost.
+            delay = start.elapsed().clamp(PASS_DELAY_MIN, delay * 4);
         }
     }
 
@@ -129,15 +136,21 @@ impl Admin {
 
 fn show_clients(run: &Run<'_>) {
     let attendance = run.attendance.lock();
-    let describe = |client: &Blocker| {
-        let topic = client.topic.as_deref().unwrap_or_default();
-        match &client.subscription {
-            Some(name) => format!("{} ({topic}, subscription {name})", client.detail),
-            None => format!("{} ({topic})", client.detail),
-        }
-    };
+    let mut groups = BTreeMap::new();
+    for client in attendance.clients() {
+        let partition = client.topic.as_deref().unwrap_or_default();
+        let topic = partition_of(partition).map_or(partition, |(topic, _)| topic);
+        groups.entry((topic, &client.subscription)).or_insert(&client.detail);
+    }
+    let mut connected = Vec::new();
+    for ((topic, subscription), detail) in groups.into_iter().take(SHOWN_CLIENTS) {
+        connected.push(match subscription {
+            Some(name) => format!("{topic}, subscription {name}: {detail}"),
+            None => format!("{topic}, producers: {detail}"),
+        });
+    }
     run.options.progress.send_modify(|progress| {
         progress.connections = attendance.clients().count();
-        progress.connected = attendance.clients().take(SHOWN_CLIENTS).map(describe).collect();
+        progress.connected = connected;
     });
 }

@@ -308,10 +308,8 @@ impl LastSync<'_> {
             next.subscriptions.entry(name.clone()).or_default();
         }
         // Those that have moved earlier have got the later copies too.
-        for name in &positions.unselected {
-            if next.has_moved(name)
-                && next.moves.get(name).is_some_and(|it| it.number >= moves.next_number(name))
-            {
+        for (name, _) in moves.current() {
+            if next.has_moved(name) && !positions.mark_deletes.contains_key(name) {
                 next.copies_end =
                     next.copies_end.max(End::at(self.view.map_or(ORIGIN, |remote| remote.end)));
                 moved.push(name.clone());

@@ -48,16 +48,19 @@ impl<'a> Moves<'a> {
     /// Those that no move back has followed.
     pub(super) fn current(&self) -> impl Iterator<Item = (&String, &Move)> {
         let all = self.forth.into_iter().flat_map(|forth| &forth.moves);
-        all.filter(|(name, it)| {
-            it.number >= self.next_number(name) && self.positions.acked.contains_key(*name)
-        })
+        all.filter(|(name, it)| it.number >= self.next_number(name))
+    }
+
+    fn at_source(&self) -> impl Iterator<Item = (&String, &Move)> {
+        self.current().filter(|(name, _)| self.positions.acked.contains_key(*name))
     }
 
     pub(super) fn departures(&self) -> BTreeMap<String, Departure> {
         let mut departures = BTreeMap::new();
         for (name, &Move { is_early, usage, .. }) in self.current() {
             if self.positions.flows.get(name) <= Some(&usage.flow_ms) {
-                let is_cleared = self.positions.has_acked_since(name, usage);
+                let is_cleared = self.positions.acked.contains_key(name)
+                    && self.positions.has_acked_since(name, usage);
                 departures.insert(name.clone(), Departure { is_early, is_cleared });
             }
         }
@@ -72,11 +75,11 @@ impl<'a> Moves<'a> {
         is_two_way: bool,
     ) -> Result<BTreeMap<String, Synced>, PulsarError> {
         let mut results = BTreeMap::new();
-        if self.current().next().is_none() {
+        if self.at_source().next().is_none() {
             return Ok(results);
         }
         let stats = source.stats().await?;
-        for (name, moved) in self.current() {
+        for (name, moved) in self.at_source() {
             let has_acked = self.positions.has_acked_since(name, moved.usage);
             let has_stayed = stats.subscriptions.get(name).is_some_and(|now| {
                 // The sync in the other direction also receives and acknowledges here.
@@ -87,9 +90,11 @@ impl<'a> Moves<'a> {
                 true => earlier.get(name).and_then(|it| it.through),
                 false => self.positions.mark_deletes.get(name).copied(),
             };
+            let is_growing =
+                moved.is_early && self.positions.backlog(name).cast_signed() > moved.usage.backlog;
             results.insert(
                 name.clone(),
-                Synced { through, has_moved: true, has_stayed, ..Synced::default() },
+                Synced { through, has_moved: true, has_stayed, is_growing, ..Synced::default() },
             );
         }
         Ok(results)

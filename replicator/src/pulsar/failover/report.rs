@@ -43,6 +43,9 @@ pub struct Synced {
     /// A consumer has used it at the source since that cut-over.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_stayed: bool,
+    /// It has moved ahead of the producers, and its backlog at the source has grown since.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_growing: bool,
 }
 
 fn is_zero(count: &u64) -> bool {
@@ -128,9 +131,17 @@ pub struct Settled {
 }
 
 impl Synced {
-    /// The warning for [`has_stayed`](Self::has_stayed).
-    pub const STAYED: &str = "a consumer has stayed at the source after the cut-over, which has ended the sync; \
-        run cutover again before it moves";
+    /// What an operator has to do after its cut-over.
+    pub fn warning(&self) -> Option<&'static str> {
+        if self.has_stayed {
+            return Some(
+                "a consumer has stayed at the source after the cut-over; run cutover again before it moves",
+            );
+        }
+        self.is_growing.then_some(
+            "the backlog of a moved subscription grows at the source; delete the subscription there",
+        )
+    }
 
     /// A subscription that is synced up to this place.
     pub fn through(place: Place) -> Self {
@@ -161,7 +172,7 @@ impl Synced {
                 would_lose,
                 would_repeat: 0,
                 would_skip: 0,
-                problem: self.problem.clone(),
+                problem: self.problem.clone().or_else(|| self.warning().map(Into::into)),
             };
         }
         Failover {
@@ -173,7 +184,7 @@ impl Synced {
                 + self.unmatched
                 + u64::from(self.through == Some(ORIGIN) && !history),
             would_skip,
-            problem: self.problem.clone().or_else(|| self.has_stayed.then(|| Self::STAYED.into())),
+            problem: self.problem.clone().or_else(|| self.warning().map(Into::into)),
         }
     }
 }

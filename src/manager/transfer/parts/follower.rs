@@ -97,7 +97,7 @@ impl<'a> Follower<'a> {
             if failure.is_none()
                 && let Ok(found) = Box::pin(self.ahead(Round::Periodic, cursor)).await
             {
-                let found = found.or(stayed(cursor).await);
+                let found = found.or(after_cut_over(cursor).await);
                 if let (Some(warning), None) = (&found, &ahead) {
                     self.job.log_notice(warning);
                 }
@@ -123,8 +123,8 @@ impl<'a> Follower<'a> {
             return Err(Error::other(cause));
         }
         let results = Notes::of(cursor).await.subscriptions;
-        if results.values().any(|result| result.has_stayed) {
-            self.job.replication.add_notice(Synced::STAYED);
+        if let Some(warning) = results.values().find_map(Synced::warning) {
+            self.job.replication.add_notice(warning);
         } else if results.values().any(|result| result.has_moved) {
             self.job.replication.add_notice(MOVED);
         }
@@ -242,10 +242,11 @@ impl<'a> Follower<'a> {
     }
 }
 
-async fn stayed(cursor: &PulsarCursor) -> Option<String> {
-    let (name, _) =
-        Notes::of(cursor).await.subscriptions.into_iter().find(|(_, result)| result.has_stayed)?;
-    Some(format!("subscription {name}: {}", Synced::STAYED))
+async fn after_cut_over(cursor: &PulsarCursor) -> Option<String> {
+    let results = Notes::of(cursor).await.subscriptions;
+    results
+        .iter()
+        .find_map(|(name, result)| Some(format!("subscription {name}: {}", result.warning()?)))
 }
 
 /// Reduces the positions to the selected subscriptions and to what the anchor has passed. Returns the

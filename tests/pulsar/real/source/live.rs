@@ -212,6 +212,11 @@ fn full_comparison_notices_a_trim_after_ready() {
     SHARED.java(format!("connect west {topic}"));
     let waiting = route.wait(&format!("{topic} --full"));
     assert!(waiting.is_ready(), "{:?}", waiting.answer());
+    route.post(
+        "east",
+        &format!("namespaces/{}/retention", route.namespace),
+        r#"{"retentionTimeInMinutes":0,"retentionSizeInMB":0}"#,
+    );
     route.trim_in("east", &topic);
     SHARED.java(format!("detach west {topic}"));
     let (is_go, said) = waiting.answer();
@@ -246,4 +251,39 @@ fn topics_move_one_by_one_and_the_last_brings_the_namespaces_ttl() {
     assert_eq!(route.show("east", &last, "messageTTL?applied=true"), 86400);
     assert_eq!(route.show("east", &last, "subscription/app/properties"), properties);
     assert_eq!(route.deliveries("east", &first, "app"), [1, 4, 5]);
+}
+
+#[test]
+fn last_stage_leaves_moved_subscriptions_alone_after_a_clean_up_and_a_new_partition() {
+    let route = Route::new(&SHARED);
+    let topic = format!("persistent://{}/t", route.namespace);
+    let [old, new] = [0, 1].map(|index| format!("{topic}-partition-{index}"));
+    route.create_partitions("t", 1);
+    for name in ["cleared", "deleted"] {
+        route.admin(format!("subscribe {topic} {name}"));
+    }
+    route.produce(&old, 0..2);
+    let following = route.follow_subscriptions(&old);
+    route.cutover(" --consumers-only", 0);
+    drop(following);
+
+    route.admin(format!("grow {topic} 2"));
+    route.produce(&old, 2..4);
+    route.produce(&new, 4..6);
+    let said =
+        route.shell.run(&route.line("replicate", &format!("{topic} --subscriptions")), 0).concat();
+    assert!(said.contains("delete the subscription there"), "{said}");
+    let status = |flag, code| {
+        route.shell.run(&format!("status --region {} {topic}{flag}", route.west), code).concat()
+    };
+    assert!(status("", 1).contains("delete the subscription there"));
+    SHARED.java(format!("consume east {new} cleared --count 1"));
+    route.admin(format!("clear {topic} cleared"));
+    route.admin(format!("unsubscribe {topic} deleted"));
+    let said = route.wait(&format!("{topic} --subscription *")).go();
+    assert!(!said.contains("only the remote has"), "{said}");
+    route.shell.run(&format!("remote remove --region {} east {topic} --yes", route.west), 0);
+    assert!(status("", 0).contains("t (2 partitions)") && status(" --verbose", 0).contains(&new));
+    assert_eq!(route.deliveries("east", &old, "cleared"), [0, 1, 2, 3]);
+    assert_eq!(route.deliveries("east", &new, "cleared"), [5]);
 }
