@@ -276,7 +276,8 @@ impl RemoteProducer for Guard {
         };
         match behind_topics(&events, Box::pin(found)).await {
             Ok(Some(found)) if !known.is_some_and(|known| known.is_as_good_as(found)) => {
-                self.cursor.store(&|progress| found.write(progress)).await.map_err(unstored)?;
+                let write = |progress: &mut Progress| found.write(progress);
+                behind_topics(&events, self.cursor.store(&write)).await.map_err(unstored)?;
             }
             Ok(_) => {}
             Err(error) => tracing::warn!(topic = &*topic, "{UNCHECKED}: {error}"),
