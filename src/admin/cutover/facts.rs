@@ -11,9 +11,6 @@ use crate::error::Error;
 use crate::manager::Handover;
 use crate::source::pulsar::ORIGIN;
 
-/// By subscription.
-pub(super) type Departures = BTreeMap<String, Departure>;
-
 /// In the order in which they are collected. A step that was not reached leaves its default.
 #[derive(Clone, Default)]
 pub(super) struct Facts {
@@ -32,7 +29,7 @@ pub(super) struct Facts {
     /// The remote has trimmed the entries before this place.
     pub(super) remote_start: Option<Place>,
     /// The subscriptions that an earlier GO has moved, and that this run leaves alone.
-    pub(super) departures: Departures,
+    pub(super) departures: BTreeMap<String, Departure>,
     pub(super) replication: Option<Replication>,
     /// Why the remote no longer has the copies that it has confirmed.
     pub(super) lost_copies: Option<String>,

@@ -158,7 +158,7 @@ impl Admin {
                 flags: Mutex::default(),
                 progress: Mutex::default(),
                 replications: Mutex::default(),
-                early_departures: Mutex::default(),
+
                 attendance: Mutex::default(),
                 has_other_map: false.into(),
             };
@@ -271,13 +271,13 @@ impl Admin {
         let all = Vec::from_iter(names.iter().cloned());
         let admin = self.step("copying and comparing", run.options);
         found.partitions = admin.for_topics(&all, |it| run.examine(it, pass).boxed()).await?;
-        let carried = || found.partitions.iter().flat_map(|it| &it.verdict.evidence.subscriptions);
+
         let is_unmatched = |glob: &&String| {
             let pattern = WildMatch::new(glob);
-            let mut departed = found.partitions.iter().flat_map(|it| it.facts.departures.keys());
-            *glob != "*"
-                && !carried().any(|it| pattern.matches(&it.subscription))
-                && !departed.any(|name| pattern.matches(name))
+            let mut names = found.partitions.iter().flat_map(|it| {
+                it.facts.source.state.subscriptions().chain(it.facts.departures.keys())
+            });
+            *glob != "*" && !names.any(|name| pattern.matches(name))
         };
         if let Some(glob) = run.remote.subscriptions.iter().find(is_unmatched) {
             let detail = format!("--subscription {glob:?} matches no examined subscription");

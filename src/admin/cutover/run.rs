@@ -9,10 +9,10 @@ use georepl_replicator::pulsar::failover::SubscriptionSync;
 use georepl_replicator::pulsar::source::AnchorState;
 use georepl_replicator::pulsar::{PulsarRemote, PulsarSource, partition_of};
 use parking_lot::Mutex;
-use tokio::sync::{OnceCell, Semaphore};
+use tokio::sync::Semaphore;
 
 use super::attendance::Attendance;
-use super::facts::{Departures, Facts};
+use super::facts::Facts;
 use super::implied::Flags;
 use super::report::CutoverOptions;
 use super::verdict::{Request, Verdict, decide};
@@ -37,8 +37,6 @@ pub(super) struct Run<'a> {
     pub(super) progress: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<Progress>>>>,
     /// The replications that this cut-over has started, by partition.
     pub(super) replications: Mutex<BTreeMap<String, Started>>,
-    /// By partitioned topic.
-    pub(super) early_departures: Mutex<BTreeMap<String, Arc<OnceCell<Departures>>>>,
     pub(super) attendance: Mutex<Attendance>,
 }
 

@@ -1,11 +1,10 @@
 //! Reads who is using a partition, in both clusters.
 
 use georepl_replicator::pulsar::failover::{Positions, SubscriptionSync, Subscriptions};
-use georepl_replicator::pulsar::partition_of;
 use georepl_replicator::pulsar::policies::{Policies, Resource, TERMINATED};
 use tokio::time::Instant;
 
-use super::facts::{Departures, Facts, RemoteTopic, SourceState, Survey};
+use super::facts::{Facts, RemoteTopic, SourceState, Survey};
 use super::run::Run;
 use super::verdict::{applications, selects};
 use crate::error::Error;
@@ -70,47 +69,9 @@ impl Run<'_> {
         facts.remote =
             if state.is_terminated { self.termination(facts).await? } else { RemoteTopic::Open };
         facts.departures = state.departures;
-        // A partition that was added after a subscription had moved has no record of that.
-        if let (Some((topic, 1..)), Some(positions)) = (partition_of(&facts.topic), source)
-            && !self.options.consumers_only
-        {
-            for (name, departure) in self.early_departures(topic).await? {
-                if facts.remote_clients.subscriptions.contains(&name)
-                    && !positions.was_consumed(&name)
-                {
-                    facts.departures.entry(name).or_insert(departure);
-                }
-            }
-        }
         let request = self.request(&facts.topic);
         facts.departures.retain(|name, departure| request.leaves_alone(name, *departure));
         Ok(())
-    }
-
-    /// Those of a topic's first partition, read once per run.
-    async fn early_departures(&self, topic: &str) -> Result<Departures, Error> {
-        let first = format!("{topic}-partition-0");
-        let read = async || {
-            let mut subscriptions = Subscriptions::beside(self.source, &first, self.remote.name());
-            if subscriptions.clients().await?.is_none() {
-                return Ok(Departures::new());
-            }
-            let positions = subscriptions.positions().await?;
-            let mut sync = SubscriptionSync::new(
-                self.client,
-                &self.remote.topic_name(&first),
-                self.source.name(),
-            )
-            .two_way(self.source, &first, self.remote.name());
-            let departures = sync
-                .remote_state(Some(&positions))
-                .await?
-                .into_iter()
-                .flat_map(|state| state.departures);
-            Ok(departures.filter(|(_, departure)| departure.is_early).collect())
-        };
-        let cell = self.early_departures.lock().entry(topic.into()).or_default().clone();
-        Box::pin(cell.get_or_try_init(read)).await.cloned()
     }
 
     async fn termination(&self, facts: &Facts) -> Result<RemoteTopic, Error> {

@@ -33,7 +33,7 @@ impl Request<'_> {
         let is_named = self.selection.iter().any(|glob| glob == name);
         match departure.is_early {
             true => !(is_named && self.is_consumers_only),
-            false => departure.is_cleared && !is_named,
+            false => departure.is_cleared && !departure.was_consumed && !is_named,
         }
     }
 }
@@ -230,7 +230,12 @@ impl Judge<'_> {
         for (name, departure) in &self.facts.departures {
             let is_consumed_there =
                 self.facts.remote_clients.consumers.iter().any(|it| it.0 == *name);
-            if !departure.is_early && !is_consumed_there && selects(self.request.selection, name) {
+            let is_selected = selects(self.request.selection, name);
+            if is_selected && departure.was_consumed && departure.is_cleared {
+                let detail = "a consumer has used it at the source since its GO; accept this, unless it was never \
+                              deleted or cleared there: then move it again by name with --consumers-only";
+                self.block_subscription(name, Reason::WouldRepeat, detail);
+            } else if is_selected && !departure.is_early && !is_consumed_there {
                 let detail = "the source has acknowledged entries since its GO; accept this after a clean-up, \
                               and name it with --subscription only if a consumer has processed them";
                 self.block_subscription(name, Reason::Unchecked, detail);

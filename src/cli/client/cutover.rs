@@ -163,7 +163,12 @@ fn blockers(out: &mut dyn Write, report: &Cutover, is_verbose: bool) -> io::Resu
             it.reason,
             ProducerConnected | ConsumerConnected | OpenTransaction | SourceMoved
         );
-        let rank = (is_traffic, BlockerReason::ALL.iter().position(|reason| *reason == it.reason));
+        // An outage also fails the policies.
+        let rank = (
+            is_traffic,
+            it.reason == BlockerReason::Policies,
+            BlockerReason::ALL.iter().position(|reason| *reason == it.reason),
+        );
         let text = match &it.subscription {
             Some(name) => format!("subscription {name}: {}", it.detail),
             None => it.detail.clone(),

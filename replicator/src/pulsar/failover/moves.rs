@@ -8,8 +8,9 @@ use super::report::{Record, Synced};
 use super::subscriptions::Positions;
 use super::topic::Topic;
 use crate::pulsar::PulsarError;
+use crate::pulsar::client::admin::found;
 
-/// A subscription that has had its GO, and that no consumer is known to have used at the source since.
+/// A subscription that has had its GO.
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
 pub struct Departure {
@@ -17,6 +18,8 @@ pub struct Departure {
     pub is_early: bool,
     /// The source has acknowledged entries since.
     pub is_cleared: bool,
+    /// A consumer has asked the source for messages since. An unload hides that.
+    pub was_consumed: bool,
 }
 
 /// The records of both clusters.
@@ -42,7 +45,7 @@ impl<'a> Moves<'a> {
     }
 
     pub(super) fn next_number(&self, name: &str) -> u64 {
-        1 + self.back.and_then(|back| back.moves.get(name)).map_or(0, |it| it.number)
+        number_after(self.back, name)
     }
 
     /// Those that no move back has followed.
@@ -58,11 +61,10 @@ impl<'a> Moves<'a> {
     pub(super) fn departures(&self) -> BTreeMap<String, Departure> {
         let mut departures = BTreeMap::new();
         for (name, &Move { is_early, usage, .. }) in self.current() {
-            if self.positions.flows.get(name) <= Some(&usage.flow_ms) {
-                let is_cleared = self.positions.acked.contains_key(name)
-                    && self.positions.has_acked_since(name, usage);
-                departures.insert(name.clone(), Departure { is_early, is_cleared });
-            }
+            let was_consumed = self.positions.flows.get(name) > Some(&usage.flow_ms);
+            let is_cleared = self.positions.acked.contains_key(name)
+                && self.positions.has_acked_since(name, usage);
+            departures.insert(name.clone(), Departure { is_early, is_cleared, was_consumed });
         }
         departures
     }
@@ -99,6 +101,57 @@ impl<'a> Moves<'a> {
         }
         Ok(results)
     }
+}
+
+/// The subscriptions that have moved ahead of the producers in a topic's first partition. A partition that
+/// was added later has no record of that.
+#[derive(Default)]
+pub(super) struct Inherited {
+    has_none: bool,
+}
+
+impl Inherited {
+    pub(super) async fn read(
+        &mut self,
+        source: &Topic,
+        remote: &Topic,
+        sender: &str,
+        remote_name: &str,
+        own: Option<&Arrival>,
+    ) -> Result<Vec<String>, PulsarError> {
+        let (Some(source), Some(remote), false) =
+            (source.first_partition(), remote.first_partition(), self.has_none)
+        else {
+            return Ok(Vec::new());
+        };
+        let mut names = Vec::new();
+        if let Some(forth) = read_arrival(&remote, sender).await?
+            && forth.moves.values().any(|it| it.is_early)
+            && forth.is_from(&source.name, source.stats().await?.created_ms)
+        {
+            let back = read_arrival(&source, remote_name).await?;
+            for (name, it) in forth.moves {
+                let is_recorded = own
+                    .and_then(|own| own.moves.get(&name))
+                    .is_some_and(|own| own.number >= it.number);
+                if it.is_early && !is_recorded && it.number >= number_after(back.as_ref(), &name) {
+                    names.push(name);
+                }
+            }
+        }
+        // Any later GO is recorded in this partition too.
+        self.has_none = names.is_empty();
+        Ok(names)
+    }
+}
+
+async fn read_arrival(topic: &Topic, from: &str) -> Result<Option<Arrival>, PulsarError> {
+    let stats = found(topic.internal_stats().await)?;
+    Ok(stats.and_then(|stats| Arrival::all_in(&stats.properties).remove(from)))
+}
+
+fn number_after(back: Option<&Arrival>, name: &str) -> u64 {
+    1 + back.and_then(|back| back.moves.get(name)).map_or(0, |it| it.number)
 }
 
 impl Record {

@@ -135,7 +135,7 @@ impl Synced {
     pub fn warning(&self) -> Option<&'static str> {
         if self.has_stayed {
             return Some(
-                "a consumer has stayed at the source after the cut-over; run cutover again before it moves",
+                "a consumer has stayed at the source after the cut-over; cutover --rehearse shows whether it can move",
             );
         }
         self.is_growing.then_some(

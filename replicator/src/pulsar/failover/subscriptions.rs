@@ -183,12 +183,6 @@ impl Positions {
         self.acked.keys().map(|name| (name.clone(), usage(name))).collect()
     }
 
-    /// Whether a consumer has asked for messages since the broker loaded the topic.
-    #[doc(hidden)]
-    pub fn was_consumed(&self, subscription: &str) -> bool {
-        self.flows.get(subscription) > Some(&0)
-    }
-
     pub(super) fn has_acked_since(&self, subscription: &str, earlier: Usage) -> bool {
         self.backlog_as_of(subscription, earlier.end.place()) < earlier.backlog
     }

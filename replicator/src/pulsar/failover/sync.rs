@@ -19,14 +19,14 @@ use super::clients::Clients;
 use super::foreign::FirstSync;
 use super::last_sync::{LastSync, RemoteView};
 use super::machine::{Acked, Acks, Machine, Side};
-use super::moves::Moves;
+use super::moves::{Inherited, Moves};
 use super::report::{Failover, Synced};
 use super::runs::entries_in;
 use super::scans::{Census, Findings, Scans};
 use super::subscriptions::Positions;
 use super::topic::Topic;
 use crate::pulsar::client::admin::readings::reusing;
-use crate::pulsar::client::admin::{InternalStats, found};
+use crate::pulsar::client::admin::{CursorStats, InternalStats, found};
 use crate::pulsar::client::ledgers::{Ledgers, ORIGIN};
 use crate::pulsar::wire::ServerError;
 use crate::pulsar::{PulsarError, PulsarRemote, PulsarSource};
@@ -59,6 +59,7 @@ pub struct SubscriptionSync {
     latest: Option<RemoteView>,
     /// The results of the subscriptions whose sync a cut-over has ended.
     ended: BTreeMap<String, Synced>,
+    inherited: Inherited,
     inspections: BTreeMap<String, Inspection>,
 }
 
@@ -99,6 +100,7 @@ impl SubscriptionSync {
             created_ms: None,
             latest: None,
             ended: BTreeMap::new(),
+            inherited: Inherited::default(),
             inspections: BTreeMap::new(),
         }
     }
@@ -412,7 +414,7 @@ impl SubscriptionSync {
                 *census = Census::new((positions.horizon, horizon));
                 self.machines.clear();
             }
-            None => Box::pin(self.find_ended(positions, synced)).await?,
+            None => Box::pin(self.find_ended(positions, synced, &cursors)).await?,
         }
         for name in positions.mark_deletes.keys() {
             if self.machines.contains_key(name) && !pending.contains_key(&**name) {
@@ -450,12 +452,25 @@ impl SubscriptionSync {
         &mut self,
         positions: &Positions,
         synced: &BTreeMap<String, Synced>,
+        remote_cursors: &BTreeMap<String, CursorStats>,
     ) -> Result<(), PulsarError> {
         let (Some((source, remote_name)), Some(remote)) = (&self.echoes, &self.latest) else {
             return Ok(());
         };
         let moves = Moves::new(source, positions, remote_name, remote.arrival.as_ref());
         self.ended = moves.results(source, synced, remote.sent_back.is_some()).await?;
+
+        for name in self
+            .inherited
+            .read(source, &self.remote, &self.sender, remote_name, remote.arrival.as_ref())
+            .await?
+        {
+            if remote_cursors.contains_key(&name) {
+                self.ended
+                    .entry(name)
+                    .or_insert_with(|| Synced { has_moved: true, ..Synced::default() });
+            }
+        }
         self.audits.retain(|name, _| !self.ended.contains_key(name));
         Ok(())
     }

@@ -49,6 +49,16 @@ impl Topic {
         Self { cluster: remote.cluster.clone(), name: name.into(), bookies: None }
     }
 
+    /// `None` unless this is a later partition.
+    pub(super) fn first_partition(&self) -> Option<Self> {
+        let (topic, 1..) = partition_of(&self.name)? else { return None };
+        Some(Self {
+            cluster: self.cluster.clone(),
+            name: format!("{topic}-partition-0"),
+            bookies: None,
+        })
+    }
+
     pub(super) fn admin(&self) -> Admin<'_> {
         self.cluster.limited_admin()
     }

@@ -280,10 +280,22 @@ fn last_stage_leaves_moved_subscriptions_alone_after_a_clean_up_and_a_new_partit
     SHARED.java(format!("consume east {new} cleared --count 1"));
     route.admin(format!("clear {topic} cleared"));
     route.admin(format!("unsubscribe {topic} deleted"));
+    route.shell.run(&route.line("replicate", &format!("{topic} --subscriptions")), 0);
     let said = route.wait(&format!("{topic} --subscription *")).go();
     assert!(!said.contains("only the remote has"), "{said}");
+
+    // A forgotten consumer creates the subscription again, past the remote's backlog.
+    route.admin(format!("subscribe {old} deleted"));
+    route.admin(format!("clear {old} deleted"));
+    route.produce(&old, 6..7);
+    route.consume(&old, "deleted --count 1");
+    assert_eq!(route.blocked(""), ["would-repeat"]);
+    route.cutover(" --accept would-repeat", 0);
+    assert_eq!(route.show("east", &old, "stats")["subscriptions"]["cleared"]["msgBacklog"], 5);
+    assert_eq!(route.deliveries("east", &old, "deleted"), [0, 1, 2, 3, 6]);
+
     route.shell.run(&format!("remote remove --region {} east {topic} --yes", route.west), 0);
     assert!(status("", 0).contains("t (2 partitions)") && status(" --verbose", 0).contains(&new));
-    assert_eq!(route.deliveries("east", &old, "cleared"), [0, 1, 2, 3]);
+
     assert_eq!(route.deliveries("east", &new, "cleared"), [5]);
 }

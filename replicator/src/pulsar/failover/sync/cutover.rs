@@ -45,6 +45,23 @@ impl SubscriptionSync {
         if let (Some((topic, remote_name)), Some(positions)) = (&self.echoes, source) {
             departures =
                 Moves::new(topic, positions, remote_name, view.arrival.as_ref()).departures();
+
+            for name in Box::pin(self.inherited.read(
+                topic,
+                &self.remote,
+                &self.sender,
+                remote_name,
+                view.arrival.as_ref(),
+            ))
+            .await?
+            {
+                let was_consumed = positions.flows.get(&name) > Some(&0);
+                departures.entry(name).or_insert(Departure {
+                    is_early: true,
+                    is_cleared: was_consumed,
+                    was_consumed,
+                });
+            }
             departures.retain(|name, _| stats.cursors.contains_key(name));
         }
         Ok(Some(RemoteState {
