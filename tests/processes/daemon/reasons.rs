@@ -5,7 +5,7 @@ use std::process::Output;
 use georepl::Region;
 use georepl::replicator::EmbeddedTopics;
 use georepl::storage::Expected;
-use georepl_tests::daemon::Daemon;
+use georepl_tests::daemon::{Daemon, until};
 use georepl_tests::outputs::{assert_agree, assert_alerts};
 
 use crate::{Site, assert_ok, copy, fed, georepl, lines, on, report, run};
@@ -113,6 +113,13 @@ impl Trouble {
         let command = |name: &str| {
             report(&on(&self.west, &Vec::from_iter(name.split(' ').chain(["--json"]))))
         };
+        // Each entry takes a disk sync, so all of them can outlast one deadline.
+        for count in (100..=1_000).step_by(100) {
+            until("the quarantine to grow", || {
+                (command("why quarantine-full")[0]["quarantine"]["entries"].as_u64() >= Some(count))
+                    .then_some(())
+            });
+        }
         for (reason, state) in STUCK.map(|it| (it, "stuck")).into_iter().chain(OTHERS) {
             assert_agree(&daemon, command, reason, state);
         }

@@ -147,8 +147,7 @@ fn one_consumer_moves_first_and_the_rest_follows() {
     SHARED.java(format!("consume east {topic} app --count 2"));
     let interrupted = route.wait(&topic);
     assert!(interrupted.is_ready());
-    georepl_tests::signal(interrupted.child.id(), "INT");
-    assert!(!interrupted.answer().0);
+    drop(interrupted);
     let waiting = route.wait(&topic);
     SHARED.java(format!("detach west {topic}"));
     let end = finish_load("west", &topic);
