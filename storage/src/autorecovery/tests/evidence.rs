@@ -26,7 +26,7 @@ async fn a_wiped_bookie_does_not_end_a_java_ledger() {
         assert_eq!(cluster.metadata(ledger).state(), LedgerState::Open);
         let [row] = &daemon.recovery.list(|_| {}).await.unwrap()[..] else { panic!("one row") };
         assert_eq!(row.code, "recovery-failed");
-        assert!(row.reason.contains("--assume-intact b1"), "{row:?}");
+        assert!(row.reason.contains("--assume-intact b1 with"), "{row:?}");
 
         cluster.start(2);
         cluster.repaired(ledger).await;

@@ -145,9 +145,10 @@ fn one_consumer_moves_first_and_the_rest_follows() {
 
     route.cutover(first, 0);
     SHARED.java(format!("consume east {topic} app --count 2"));
-    let interrupted = route.wait(&topic);
+    let mut interrupted = route.wait(&topic);
     assert!(interrupted.is_ready());
-    drop(interrupted);
+    georepl_tests::signal(interrupted.child.id(), "TERM");
+    assert!(!interrupted.child.wait().unwrap().success());
     let waiting = route.wait(&topic);
     SHARED.java(format!("detach west {topic}"));
     let end = finish_load("west", &topic);
