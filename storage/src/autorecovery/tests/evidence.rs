@@ -498,7 +498,8 @@ async fn an_unknown_bookie_at_the_address_of_a_member_ends_no_ledger() {
     let transport = Arc::new(Anonymous(cluster.bookies.clone()));
     let client = LedgerClient::new(transport, store, registry, ClientConfig::default());
     let error = client.recover(ledger, &"secret".into()).await.unwrap_err().to_string();
-    assert!(error.contains("can drop all later entries"), "{error}");
+    // Without --yes, the advised command first says what it can lose.
+    assert!(error.contains("if b1 kept all data") && !error.contains("--yes"), "{error}");
     cluster.start(2);
     client.recover(ledger, &"secret".into()).await.unwrap();
     assert_eq!(entries(&cluster, ledger), Some(10));
