@@ -3,6 +3,8 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 use crate::pulsar::client::admin::InternalStats;
 
 /// Each of these bytes in a response adds one interval.
@@ -11,6 +13,8 @@ const INTERVALS_MAX: usize = 24;
 /// A topic is idle after so many surveys without a change.
 const IDLE_AFTER: u32 = 24;
 const IDLE_INTERVALS: usize = 3;
+/// Entries count as flowing for so long after each one.
+const FLOWING_TIME: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(super) struct Pace {
@@ -18,6 +22,7 @@ pub(super) struct Pace {
     digest: u64,
     unchanged: u32,
     response_bytes: usize,
+    last_delivery: Option<Instant>,
 }
 
 impl Pace {
@@ -28,6 +33,14 @@ impl Pace {
         let is_same = std::mem::replace(&mut self.digest, hasher.finish()) == self.digest;
         self.unchanged = if is_same { self.unchanged.saturating_add(1) } else { 0 };
         self.response_bytes = internals.response_bytes;
+    }
+
+    pub(super) fn note_delivery(&mut self) {
+        self.last_delivery = Some(Instant::now());
+    }
+
+    pub(super) fn is_flowing(&self) -> bool {
+        self.last_delivery.is_some_and(|time| time.elapsed() < FLOWING_TIME)
     }
 
     /// The jitter spreads the topics that were opened together.

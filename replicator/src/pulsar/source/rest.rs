@@ -15,7 +15,8 @@ use super::record::{PROPERTY, Record, Stamp};
 use crate::message::{Frame, unix_time_ms};
 use crate::partition::root;
 use crate::pulsar::client::admin::{
-    Admin, AdminError, CursorStats, InternalStats, Policy, Quota, permitted, topic_resource,
+    Admin, AdminError, CursorStats, EffectivePolicies, InternalStats, Policy, Quota, permitted,
+    topic_resource,
 };
 use crate::pulsar::client::ledgers::{ORIGIN, place_after};
 use crate::pulsar::wire::MessageId;
@@ -194,7 +195,19 @@ impl PulsarSource {
     /// The age from which the broker drops a backlog and keeps the ack properties: by the TTL, or by
     /// a `message_age` quota. `None` if it has neither.
     pub(super) async fn ttl(&self, topic: &str) -> Result<Option<Duration>, CursorError> {
-        let policies = self.admin().policies(topic).latest();
+        self.ttl_by(self.admin().policies(topic).latest(), topic).await
+    }
+
+    /// As [`ttl`](Self::ttl). The partitions of a topic share a recent response.
+    pub(super) async fn recent_ttl(&self, topic: &str) -> Result<Option<Duration>, CursorError> {
+        self.ttl_by(self.admin().policies(topic), topic).await
+    }
+
+    async fn ttl_by(
+        &self,
+        policies: EffectivePolicies<'_>,
+        topic: &str,
+    ) -> Result<Option<Duration>, CursorError> {
         let (ttl, quotas) = tokio::try_join!(policies.ttl_seconds(), policies.quotas())?;
         let ttl = match ttl {
             Policy::Set(seconds) => Some(seconds),

@@ -38,6 +38,8 @@ const STAMP: Backoff = Backoff { first: Duration::from_millis(20), longest: ACK_
 const STAMP_POLLS: usize = 6;
 /// The record is rewritten at most once in so many surveys.
 const SURVEYS_PER_CHECKPOINT: u32 = 6;
+/// A replication that keeps up makes one of so many surveys. It divides [`SURVEYS_PER_CHECKPOINT`].
+const INTERVALS_WHILE_KEEPING_UP: u32 = 3;
 /// After so many periodic surveys, an open transaction is reported.
 const TRANSACTION_SURVEYS: u32 = 3;
 /// After so many, an unreadable entry is. A bookie can restart in that time.
@@ -522,6 +524,9 @@ impl Session {
 
     /// Hands entries to the replicator. Returns false if a rewind has restarted the machine instead.
     fn publish(&mut self, entries: &mut Vec<(Position, Bytes)>) -> bool {
+        if !entries.is_empty() {
+            self.pace.note_delivery();
+        }
         self.history_left = self.history_left.saturating_sub(entries.len() as u64);
         let place = self.machine.place();
         let mut queue = self.shared.queue.lock();
@@ -628,10 +633,14 @@ impl Session {
 
     /// The periodic work.
     async fn review(&mut self) -> Result<(), CursorError> {
+        if self.keeps_up() && !(self.surveys + 1).is_multiple_of(INTERVALS_WHILE_KEEPING_UP) {
+            self.surveys += 1;
+            self.schedule_survey();
+            return Ok(());
+        }
         let surveyed = self.survey().await;
         surveyed.iter().for_each(|internals| self.pace.note(internals));
-        self.next_survey =
-            Instant::now() + self.pace.interval(self.anchor.source.survey_interval());
+        self.schedule_survey();
         if let Err(CursorError::Unavailable(why)) = &surveyed {
             // Entries without holes need no admin API.
             tracing::debug!(topic = &*self.anchor.topic, "cannot poll the topic: {why}");
@@ -644,9 +653,10 @@ impl Session {
         read.into_iter().for_each(|read| self.machine.reader_has_read(read));
         self.holes.last = None;
         // In the compacted history a probe replaces the reader, which may only be slow.
-        if !self.machine.reads_history()
-            || (self.surveys + 1).is_multiple_of(SURVEYS_PER_CHECKPOINT)
-        {
+        let may_probe = !self.machine.reads_history()
+            || (self.surveys + 1).is_multiple_of(SURVEYS_PER_CHECKPOINT);
+        // While entries arrive, the next one is only in flight.
+        if may_probe && !self.pace.is_flowing() {
             self.probe().await?;
         }
         self.explain_overdue().await?;
@@ -667,6 +677,22 @@ impl Session {
             self.write().await?;
         }
         Ok(())
+    }
+
+    /// Whether entries flow, all of the last survey are replicated, and no sync waits for a survey.
+    /// A survey costs the broker as much as a hundred entries, and would show nothing new.
+    fn keeps_up(&mut self) -> bool {
+        self.follow_queue();
+        self.pace.is_flowing()
+            && self.milestone.is_none()
+            && self.overdue.is_none()
+            && self.shared.queue.lock().ready_bytes == 0
+            && self.shared.surveys.receiver_count() == 0
+    }
+
+    fn schedule_survey(&mut self) {
+        self.next_survey =
+            Instant::now() + self.pace.interval(self.anchor.source.survey_interval());
     }
 
     /// Reports why an entry that the probe has found does not arrive, unless it may only be slow.
@@ -696,15 +722,15 @@ impl Session {
 
     /// After a failure the last known TTL stays.
     async fn note_ttl(&mut self) {
-        let ttl = self.anchor.source.ttl(&self.anchor.topic).await;
+        let ttl = self.anchor.source.recent_ttl(&self.anchor.topic).await;
         self.record.ttl = ttl.unwrap_or(self.record.ttl);
     }
 
     /// Opens and closes the reader, and sends it permits.
     async fn regulate(&mut self) -> Result<(), CursorError> {
-        let (is_wanted, buffered) = {
+        let (is_wanted, buffered, backlog) = {
             let queue = self.shared.queue.lock();
-            (queue.is_wanted && !self.record.is_blocked(), queue.ready_bytes)
+            (queue.is_wanted && !self.record.is_blocked(), queue.ready_bytes, queue.backlog())
         };
         let pool = &self.anchor.source.prefetch;
         if self.bookies.as_mut().is_some_and(|bookies| bookies.take_over(pool)) {
@@ -725,7 +751,13 @@ impl Session {
         let Some(reader) = &mut self.reader else { return Ok(()) };
         if !is_wanted || reader.prefetch.overflows(buffered) {
             self.close_reader();
-        } else if let Some(permits) = reader.prefetch.grant(buffered) {
+            return Ok(());
+        }
+        let permits = match backlog {
+            0 => reader.prefetch.grant_at_tail(),
+            _ => reader.prefetch.grant(buffered),
+        };
+        if let Some(permits) = permits {
             reader.seat.flow(permits);
         }
         Ok(())
