@@ -15,8 +15,6 @@ use crate::control::owner::{Owner, RETRY_DELAY};
 use crate::control::protocol::{ReplicateRequest, Replicated, Reply, Until};
 use crate::control::request::{PROGRESS_INTERVAL, report};
 
-/// A progress report lists every topic, so many topics make reports less frequent.
-const PROGRESS_DELAY_PER_TOPIC: Duration = Duration::from_millis(1);
 /// The process may be killed, so it stores the counts of dropped entries so often.
 const HAND_OVER_INTERVAL: Duration = Duration::from_secs(1);
 const CLOSING_WAIT: Duration = Duration::from_secs(10);
@@ -149,8 +147,7 @@ impl<'a> Group<'a> {
                 () = owner.closing() => break Err(owner.shut_down("run the command again")),
                 () = sleep_until(next_report) => {}
             }
-            let topics = u32::try_from(self.members.len()).unwrap_or(u32::MAX);
-            next_report = Instant::now() + PROGRESS_INTERVAL.max(PROGRESS_DELAY_PER_TOPIC * topics);
+            next_report = Instant::now() + progress_interval(self.members.len());
             if next_hand_over <= Instant::now() {
                 self.manager.hand_over_dropped().await;
                 next_hand_over = Instant::now() + HAND_OVER_INTERVAL;
@@ -310,6 +307,15 @@ pub(super) fn not_started(topic: &str, why: &str) -> Progress {
     (progress.topic, progress.why) = (topic.to_owned(), why.to_owned());
     progress.backlog_unknown = true;
     progress
+}
+
+/// A progress report lists every topic, so many topics make reports less frequent.
+fn progress_interval(topics: usize) -> Duration {
+    match topics {
+        0..=20 => PROGRESS_INTERVAL,
+        21..=1_000 => Duration::from_secs(1),
+        _ => Duration::from_millis(topics as u64),
+    }
 }
 
 #[cfg(test)]
