@@ -1,5 +1,6 @@
 //! The `georepl` command.
 
+mod allocator;
 mod cli;
 mod config;
 mod control;
@@ -8,5 +9,6 @@ mod http;
 
 #[tokio::main]
 async fn main() -> std::process::ExitCode {
+    tokio::spawn(allocator::release_freed_memory());
     cli::run().await
 }

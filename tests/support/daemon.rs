@@ -53,19 +53,6 @@ impl Daemon {
     /// # Panics
     /// If it does not start.
     pub fn start(binary: &str, directory: &Path, config: &str) -> Self {
-        Self::start_with_env(binary, directory, config, &[])
-    }
-
-    /// As [`start`](Self::start), with further environment variables.
-    ///
-    /// # Panics
-    /// If it does not start.
-    pub fn start_with_env(
-        binary: &str,
-        directory: &Path,
-        config: &str,
-        env: &[(&str, &str)],
-    ) -> Self {
         fs::create_dir_all(directory).expect("the directory is writable");
         fs::write(directory.join("georepl.toml"), config).expect("the directory is writable");
         let mut command = Command::new(binary);
@@ -73,7 +60,6 @@ impl Daemon {
         command
             .env_remove("RUST_LOG")
             .env("GEOREPL_TEST_TOKEN", TOKEN)
-            .envs(env.iter().copied())
             .env("XDG_RUNTIME_DIR", directory);
         let child = command.stdin(Stdio::null()).stderr(Stdio::piped()).spawn();
         let (mut child, log) = (child.expect("the binary runs"), Arc::<Mutex<Vec<_>>>::default());

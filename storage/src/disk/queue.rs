@@ -1,8 +1,13 @@
 //! The queue in front of a thread that does disk work.
 
 use std::mem;
+use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
+
+/// After so long without a job, the queue frees the memory of a burst, down to [`JOBS_KEPT`].
+const BURST_GAP: Duration = Duration::from_millis(50);
+const JOBS_KEPT: usize = 1_024;
 
 /// Jobs on their way to one thread, which takes everything there is in one go: what gathers while it is busy is its
 /// next batch. Those who push never wait; beyond its bounds the queue refuses.
@@ -93,7 +98,12 @@ impl<J> WorkQueue<J> {
     pub(crate) fn take_into(&self, jobs: &mut Vec<J>, patience: Patience) -> Door {
         let mut state = self.state.lock();
         while patience == Patience::Wait && state.jobs.is_empty() && state.door == Door::Open {
-            self.arrived.wait(&mut state);
+            if jobs.capacity().max(state.jobs.capacity()) <= JOBS_KEPT {
+                self.arrived.wait(&mut state);
+            } else if self.arrived.wait_for(&mut state, BURST_GAP).timed_out() {
+                jobs.shrink_to(JOBS_KEPT);
+                state.jobs.shrink_to(JOBS_KEPT);
+            }
         }
         state.bytes = 0;
         mem::swap(&mut state.jobs, jobs);
@@ -149,5 +159,22 @@ mod tests {
         taken.clear();
         assert_eq!(queue.take_into(&mut taken, Patience::Wait), Door::Closed);
         assert_eq!(taken, [0; 0]);
+    }
+
+    #[test]
+    fn idle_queue_frees_the_memory_of_a_burst() {
+        let queue = WorkQueue::new(usize::MAX, usize::MAX);
+        queue.state.lock().jobs = Vec::<u8>::with_capacity(100 * JOBS_KEPT);
+        let mut taken = Vec::with_capacity(100 * JOBS_KEPT);
+        let capacity = || queue.state.lock().jobs.capacity();
+        std::thread::scope(|scope| {
+            scope.spawn(|| queue.take_into(&mut taken, Patience::Wait));
+            let start = std::time::Instant::now();
+            while capacity() > JOBS_KEPT && start.elapsed() < Duration::from_secs(60) {
+                std::thread::yield_now();
+            }
+            queue.close();
+        });
+        assert_eq!([taken.capacity(), capacity()], [JOBS_KEPT; 2]);
     }
 }

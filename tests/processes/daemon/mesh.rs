@@ -59,15 +59,7 @@ struct Stored {
     messages: [Vec<String>; 3],
 }
 
-/// The daemons' further `[limits]` keys and environment variables.
-#[derive(Default)]
-struct Tuning {
-    limits: &'static str,
-    env: &'static [(&'static str, &'static str)],
-}
-
 struct Mesh {
-    tuning: Tuning,
     daemons: Vec<Daemon>,
     publishers: Vec<Publisher>,
     /// By source and destination.
@@ -115,10 +107,9 @@ impl Publisher {
 }
 
 impl Mesh {
-    fn start(tuning: Tuning) -> Self {
+    fn start() -> Self {
         let pairs = (0..3).flat_map(|from| (0..3).map(move |to| (from, to)));
         let mut mesh = Self {
-            tuning,
             daemons: Vec::new(),
             publishers: (0..3).map(Publisher::start).collect(),
             links: pairs.filter(|(from, to)| from != to).map(|pair| (pair, Link::open())).collect(),
@@ -163,12 +154,12 @@ impl Mesh {
         }
         // Small caches are full early, so that their growth is not taken for a leak.
         let caches = "bookie_cache = '1MiB'\nentry_cache = '1MiB'";
-        format!("[limits]\n{caches}\n{}\n{listener}{remotes}", self.tuning.limits)
+        format!("[limits]\n{caches}\n{listener}{remotes}")
     }
 
     fn daemon(&self, region: usize) -> Daemon {
         let config = config(NAMES[region], &self.tables(region, 1_000));
-        Daemon::start_with_env(BINARY, &self.site.beside(NAMES[region]), &config, self.tuning.env)
+        Daemon::start(BINARY, &self.site.beside(NAMES[region]), &config)
     }
 
     fn launch(&self, region: usize) -> Daemon {
@@ -405,9 +396,9 @@ fn usage(process: u32) -> [u64; 2] {
 }
 
 /// Injects every fault in each round, for at least one round and at least `duration`.
-fn run(duration: Duration, tuning: Tuning) -> Vec<[u64; 2]> {
+fn run(duration: Duration) -> Vec<[u64; 2]> {
     use Fault::*;
-    let (mut mesh, start) = (Mesh::start(tuning), Instant::now());
+    let (mut mesh, start) = (Mesh::start(), Instant::now());
     mesh.wait_for_fresh_messages();
     while mesh.usage.is_empty() || start.elapsed() < duration {
         for fault in [Kill, Freeze, Lose, Cut, HalfOpen, Slow, Reload, RotateCertificates, Kill] {
@@ -420,7 +411,7 @@ fn run(duration: Duration, tuning: Tuning) -> Vec<[u64; 2]> {
 
 #[test]
 fn every_acknowledged_message_is_everywhere_once_and_in_order() {
-    let mut mesh = Mesh::start(Tuning::default());
+    let mut mesh = Mesh::start();
     mesh.wait_for_fresh_messages();
     mesh.inject(Fault::Kill);
     mesh.inject(Fault::Cut);
@@ -430,20 +421,14 @@ fn every_acknowledged_message_is_everywhere_once_and_in_order() {
 #[test]
 #[ignore = "thorough: .ci/run"]
 fn thorough_every_acknowledged_message_is_everywhere_once_and_in_order() {
-    run(Duration::from_secs(40), Tuning::default());
+    run(Duration::from_secs(40));
 }
 
 #[test]
 #[ignore = "slow: .ci/full mesh"]
 fn memory_and_file_descriptors_stay_flat() {
     let seconds = std::env::var("GEOREPL_MESH_SECONDS").map_or(30 * 60, |it| it.parse().unwrap());
-    let tuning = Tuning {
-        // A restore copies whole topics. Without a small budget, it has more in flight as they grow.
-        limits: "memory = '4MiB'",
-        // glibc keeps freed memory per thread. With one arena, resident memory follows what is allocated.
-        env: &[("MALLOC_ARENA_MAX", "1")],
-    };
-    let usage = run(Duration::from_secs(seconds), tuning);
+    let usage = run(Duration::from_secs(seconds));
     let median = |quarter: usize, column: usize| {
         let rows = &usage[usage.len() * quarter / 4..usage.len() * (quarter + 1) / 4];
         let mut values: Vec<_> = rows.iter().map(|row| row[column]).collect();
