@@ -16,7 +16,7 @@ use georepl_benches::{
 /// Nothing is answered before it is synced, so with few in flight this measures the disk.
 #[derive(Debug, Parser)]
 #[command(
-    after_help = "Example:\n  cargo run --profile dist -p georepl-benches --bin append -- --directory /dev/shm"
+    after_help = "Example:\n  cargo run --release -p georepl-benches --bin append -- --directory /dev/shm"
 )]
 struct Arguments {
     /// Directories on the disks to measure

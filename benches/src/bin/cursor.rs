@@ -26,7 +26,7 @@ use tokio::sync::mpsc;
 /// the append; "asleep" leaves 2 ms between two, in which every thread goes to sleep.
 #[derive(Debug, Parser)]
 #[command(
-    after_help = "Example:\n  cargo run --profile dist -p georepl-benches --bin cursor -- --holes 100000 --rounds 1"
+    after_help = "Example:\n  cargo run --release -p georepl-benches --bin cursor -- --holes 100000 --rounds 1"
 )]
 struct Arguments {
     /// Entries that are acknowledged one by one, and as many holes between them

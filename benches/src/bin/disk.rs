@@ -19,7 +19,7 @@ use georepl_benches::{
 /// A round needs disk space for 8 times the payload.
 #[derive(Debug, Parser)]
 #[command(
-    after_help = "Example:\n  cargo build --profile dist -p georepl -p georepl-benches\n  target/dist/disk --rounds 1"
+    after_help = "Example:\n  cargo build --release -p georepl -p georepl-benches\n  target/release/disk --rounds 1"
 )]
 struct Arguments {
     /// A directory on the disk to measure

@@ -23,7 +23,7 @@ use georepl_benches::{
 /// what Linux says of it.
 #[derive(Debug, Parser)]
 #[command(
-    after_help = "Example:\n  cargo run --profile dist -p georepl-benches --bin idle -- --replicators 1000"
+    after_help = "Example:\n  cargo run --release -p georepl-benches --bin idle -- --replicators 1000"
 )]
 struct Arguments {
     /// How many replicators

@@ -28,7 +28,7 @@ use tokio::time::{Instant, sleep};
 /// of the same bytes, and one round trip.
 #[derive(Debug, Parser)]
 #[command(
-    after_help = "Example:\n  cargo run --profile dist -p georepl-benches --bin link -- --sizes 1024 --window-entries 1000"
+    after_help = "Example:\n  cargo run --release -p georepl-benches --bin link -- --sizes 1024 --window-entries 1000"
 )]
 struct Arguments {
     /// Sizes of payloads, in bytes

@@ -32,8 +32,8 @@ static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 #[derive(Debug, Parser)]
 #[command(after_help = "\
 Examples:
-  cargo run --profile dist -p georepl-benches --bin manager -- dead
-  cargo run --profile dist -p georepl-benches --bin manager -- idle --topics 1000")]
+  cargo run --release -p georepl-benches --bin manager -- dead
+  cargo run --release -p georepl-benches --bin manager -- idle --topics 1000")]
 struct Arguments {
     scenario: Scenario,
     /// Topics, for `idle` and `dead`

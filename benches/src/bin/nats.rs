@@ -34,7 +34,7 @@ use tempfile::TempDir;
 /// Every payload is compared afterwards. The processor time is that of both servers. RAW is one synced copy with dd.
 #[derive(Debug, Parser)]
 #[command(
-    after_help = "Example:\n  cargo build --profile dist -p georepl -p georepl-benches\n  target/dist/nats --sizes 1024 --rounds 3\n\nThe server is Debian's package nats-server."
+    after_help = "Example:\n  cargo build --release -p georepl -p georepl-benches\n  target/release/nats --sizes 1024 --rounds 3\n\nThe server is Debian's package nats-server."
 )]
 struct Arguments {
     /// Sizes of payloads, in bytes

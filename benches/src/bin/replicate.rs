@@ -16,7 +16,7 @@ use georepl_benches::{
 /// them in this time, those of both regions or of the other one, and makes two checksums of them, in one thread.
 #[derive(Debug, Parser)]
 #[command(
-    after_help = "Example:\n  cargo run --profile dist -p georepl-benches --bin replicate -- --sizes 1024 --topics 1"
+    after_help = "Example:\n  cargo run --release -p georepl-benches --bin replicate -- --sizes 1024 --topics 1"
 )]
 struct Arguments {
     /// Sizes of payloads, in bytes

@@ -29,7 +29,7 @@ use tokio::sync::mpsc;
 /// counted, and its round trips by the time that it takes on a paused clock when each request takes one.
 #[derive(Debug, Parser)]
 #[command(
-    after_help = "Example:\n  cargo run --profile dist -p georepl-benches --bin storage -- --sizes 1024 --unconfirmed 1000"
+    after_help = "Example:\n  cargo run --release -p georepl-benches --bin storage -- --sizes 1024 --unconfirmed 1000"
 )]
 struct Arguments {
     /// Sizes of payloads, in bytes

@@ -25,7 +25,7 @@ const AT_ONCE: usize = 64;
 /// The processor time of a process and its memory are what Linux says of it.
 #[derive(Debug, Parser)]
 #[command(
-    after_help = "Example:\n  cargo run --profile dist -p georepl-benches --bin topics -- --topics 1000"
+    after_help = "Example:\n  cargo run --release -p georepl-benches --bin topics -- --topics 1000"
 )]
 struct Arguments {
     /// How many topics

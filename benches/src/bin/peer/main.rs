@@ -35,9 +35,7 @@ const LAG_INTERVAL: Duration = Duration::from_millis(1);
 /// counts payload bytes only. "lag" runs from before a publish to the read in the other process, at
 /// 1,000 messages per second. RAW sends the same payloads over a plain socket, without TLS.
 #[derive(Debug, Parser)]
-#[command(
-    after_help = "Example:\n  cargo run --profile dist -p georepl-benches --bin peer -- --tls"
-)]
+#[command(after_help = "Example:\n  cargo run --release -p georepl-benches --bin peer -- --tls")]
 struct Arguments {
     /// How often each case is measured
     #[arg(long, default_value_t = 3, value_parser = at_least_one)]

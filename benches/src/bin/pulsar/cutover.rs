@@ -8,10 +8,10 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use georepl_benches::binary::run;
+use georepl_benches::binary::{Process, run};
 use georepl_benches::{Failed, Figure, Report, Unit, count, progress, spread};
 
-use super::like_for_like::{Process, namespace};
+use super::testbed::namespace;
 use super::{Case, Clusters};
 
 const PARTITIONS_PER_TOPIC: u64 = 10;

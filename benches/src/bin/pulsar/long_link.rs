@@ -50,8 +50,10 @@ async fn carry(
     while let read @ 1.. = from.read(&mut buffer).await? {
         let mut bytes = buffer[..read].to_vec();
         if let Some([broker, own]) = &renaming {
-            while let Some(at) = bytes.windows(own.len()).position(|text| text == broker.as_bytes())
-            {
+            // Entries pass through here too, so the usual mismatch must be cheap.
+            let is_broker =
+                |text: &[u8]| text.starts_with(b"pulsar:/") && text == broker.as_bytes();
+            while let Some(at) = bytes.windows(own.len()).position(is_broker) {
                 bytes[at..][..own.len()].copy_from_slice(own.as_bytes());
             }
         }

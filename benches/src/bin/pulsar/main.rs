@@ -1,12 +1,15 @@
 //! Replication to Apache Pulsar, beside Pulsar's own replicator on the same clusters.
 
+mod backlog;
 mod cutover;
-mod like_for_like;
 mod long_link;
 mod null_broker;
+mod steady;
+mod testbed;
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, TcpStream};
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -29,6 +32,8 @@ use georepl_tests::rig::{Running, Servers};
 use parking_lot::Mutex;
 use serde_json::Value;
 
+use self::testbed::{Link, Testbed};
+
 /// Drains a backlog to a real broker, from a region in memory and from another Pulsar cluster, in turns.
 ///
 /// A rate is of messages, from the first acknowledgement to the last. The processor time is that of this process with its
@@ -40,7 +45,7 @@ use serde_json::Value;
 /// With --georepl, the source is a Pulsar cluster for both replicators, and georepl runs as its own process.
 #[derive(Debug, Parser)]
 #[command(
-    after_help = "Example:\n  cargo run --profile dist -p georepl-benches --features interop --bin pulsar -- --rounds 1\n\nIt needs a JDK 17 and Maven, unless --null-only is given."
+    after_help = "Example:\n  cargo run --release -p georepl-benches --features interop --bin pulsar -- --rounds 1\n\nIt needs a JDK 17 and Maven, unless --null-only is given."
 )]
 struct Arguments {
     /// How often each is measured
@@ -49,8 +54,17 @@ struct Arguments {
     /// Only against the broker that keeps nothing
     #[arg(long)]
     null_only: bool,
+    /// Measure this georepl binary with a Pulsar cluster as its source, and nothing else
+    #[arg(long, value_name = "PATH", conflicts_with = "null_only")]
+    georepl: Option<PathBuf>,
+    /// With --georepl: the links to east
+    #[arg(long, value_delimiter = ',', default_value = "near,far")]
+    links: Vec<Link>,
     #[command(flatten)]
-    like_for_like: like_for_like::Arguments,
+    drain: backlog::Arguments,
+    /// With --georepl: measure only live traffic on 100 partitions, at half of Pulsar's top rate
+    #[arg(long, requires = "georepl", conflicts_with = "cutover")]
+    steady: bool,
     /// With --georepl: measure only cutover, on so many partitions
     #[arg(long, value_name = "PARTITIONS", requires = "georepl", value_parser = at_least_one)]
     cutover: Option<usize>,
@@ -86,8 +100,18 @@ const NULL_CASES: [(usize, u64); 4] =
 
 #[tokio::main]
 async fn main() -> Result<(), Failed> {
-    let Arguments { rounds, null_only, like_for_like, cutover, backlog, json, serve } =
-        Arguments::parse();
+    let Arguments {
+        rounds,
+        null_only,
+        georepl,
+        links,
+        drain,
+        steady,
+        cutover,
+        backlog,
+        json,
+        serve,
+    } = Arguments::parse();
     if let Some(to) = serve {
         let url = if to == NULL { null_broker::start().await } else { long_link::start(to).await };
         println!("{}", url?);
@@ -97,10 +121,13 @@ async fn main() -> Result<(), Failed> {
     let limits = machine_limits(&[])?;
     let mut report =
         Report { bench: "pulsar", rounds, limits, rows: Vec::new(), figures: Vec::new() };
-    if let Some(binary) = &like_for_like.georepl {
+    if let Some(binary) = &georepl {
         match cutover {
             Some(partitions) => cutover::measure(binary, partitions as u64, &backlog, &mut report)?,
-            None => like_for_like.measure(binary, &mut report).await?,
+            None if steady => {
+                steady::measure(&Testbed::up(binary)?, drain.bytes, &links, &mut report)?
+            }
+            None => drain.measure(&Testbed::up(binary)?, &links, &mut report)?,
         }
         return Ok(report.print(json)?);
     }
@@ -208,7 +235,7 @@ struct Clusters {
 
 impl Clusters {
     fn up() -> Self {
-        let servers = Servers::up("pulsar", &["--jit", "--heap", "1500"]);
+        let servers = Servers::up("pulsar", &["--jit", "--heap", "2048"]);
         Self { java: Mutex::new(servers.serve()), servers, namespaces: AtomicU32::new(0) }
     }
 
@@ -336,8 +363,13 @@ impl Clusters {
     }
 
     fn produce(&self, topic: &str, Case { bytes, batch, entries }: Case) {
-        let (count, batch) = (entries * batch, if batch > 1 { batch } else { 0 });
-        self.java(format!("produce west {topic} --count {count} --size {bytes} --batch {batch}"));
+        let options = format!("--size {bytes} --batch {}", if batch > 1 { batch } else { 0 });
+        // The tool keeps each message's receipt until the command ends.
+        let (end, step) = (entries * batch, 100_000_u64.next_multiple_of(batch));
+        for from in (0..end).step_by(step as usize) {
+            let count = step.min(end - from);
+            self.java(format!("produce west {topic} --from {from} --count {count} {options}"));
+        }
     }
 
     fn java(&self, line: String) -> Value {

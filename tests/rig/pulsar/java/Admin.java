@@ -90,6 +90,7 @@ final class Admin {
             case "expire" -> admin.topics().expireMessages(at, to, Long.parseLong(words.get(3)));
             case "rewind" -> admin.topics().resetCursor(at, to, MessageId.earliest);
             case "delete" -> admin.topics().delete(at, true);
+            case "delete-partitioned" -> admin.topics().deletePartitionedTopic(at, true);
             case "grow" -> admin.topics().updatePartitionedTopic(at, Integer.parseInt(to));
             case "ttl" -> admin.namespaces().setNamespaceMessageTTL(at, Integer.parseInt(to));
             case "retain" -> admin.namespaces().setRetention(at, new RetentionPolicies(-1, -1));

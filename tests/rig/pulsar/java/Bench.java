@@ -2,11 +2,9 @@ import java.nio.ByteBuffer;
 import java.time.Instant;
 import java.time.temporal.ChronoUnit;
 import java.util.Arrays;
-import java.util.HashMap;
 import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.Callable;
-import java.util.concurrent.ConcurrentLinkedQueue;
 import java.util.concurrent.Executors;
 import java.util.concurrent.TimeUnit;
 import org.apache.pulsar.client.admin.PulsarAdmin;
@@ -26,30 +24,6 @@ final class Bench {
             var link = admin.topics().getStats(topic).getReplication().get(remote);
             return link == null ? all : link.getReplicationBacklog();
         });
-    }
-
-    /**
-     * As {@link #drain}, for so many entries that any replicator brings to a topic. Meanwhile it publishes 100 messages a second
-     * through {@code source} to a topic beside it, and answers the 99th percentile of their latency too.
-     */
-    static Object arrive(PulsarAdmin admin, String topic, long all, PulsarClient source, String beside) throws Exception {
-        var clock = Executors.newSingleThreadScheduledExecutor();
-        var latencies = new ConcurrentLinkedQueue<Long>();
-        try (var producer = source.newProducer().topic(beside).enableBatching(false).create()) {
-            Runnable publish = () -> {
-                long sent = System.nanoTime();
-                producer.sendAsync(new byte[100]).thenRun(() -> latencies.add(System.nanoTime() - sent));
-            };
-            clock.scheduleAtFixedRate(publish, 0, 10, TimeUnit.MILLISECONDS);
-            var timed = new HashMap<>(time(all, () -> all - admin.topics().getInternalStats(topic).entriesAddedCounter));
-            clock.shutdownNow();
-            producer.flush();
-            var sorted = latencies.stream().sorted().toList();
-            timed.put("p99", sorted.get(sorted.size() * 99 / 100));
-            return timed;
-        } finally {
-            clock.shutdownNow();
-        }
     }
 
     private static Map<String, Long> time(long all, Callable<Long> remaining) throws Exception {

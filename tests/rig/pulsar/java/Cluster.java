@@ -37,7 +37,8 @@ import org.apache.zookeeper.server.ZooKeeperServer;
 
 /**
  * One cluster in this process: ZooKeeper, the bookies and a broker on loopback. Its folder has their {@code ports} and the
- * {@code settings}: {@code conf.K=V} for the broker, {@code tls=DIR} and {@code secret=FILE}. A folder such as
+ * {@code settings}: {@code conf.K=V} for the broker, {@code tls=DIR}, {@code secret=FILE} and {@code reclaim=1}, which
+ * frees the disk space of deleted ledgers soon. A folder such as
  * {@code west2} runs only a second broker of {@code west}, with that cluster's settings.
  */
 public final class Cluster {
@@ -161,6 +162,10 @@ public final class Cluster {
         conf.setMinUsableSizeForEntryLogCreation(1);
         conf.setMinUsableSizeForIndexFileCreation(1);
         conf.setProperty("journalSyncData", false);
+        if (settings.containsKey("reclaim")) {
+            conf.setGcWaitTime(10_000);
+            conf.setMaxBackupJournals(0);
+        }
         conf.setNumAddWorkerThreads(1);
         conf.setNumReadWorkerThreads(1);
         BookKeeperAdmin.initNewCluster(conf); // leaves one that is there

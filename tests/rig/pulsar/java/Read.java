@@ -68,6 +68,13 @@ final class Read {
         return decoded instanceof byte[] bytes ? Tool.hex(bytes) : decoded.toString();
     }
 
+    static long lastNumber(Tool tool, String cluster, String topic) throws Exception {
+        String[] last = tool.admin(cluster).topics().getInternalStats(topic).lastConfirmedEntry.split(":");
+        var batch = tool.admin(cluster).topics().getMessagesById(topic, Long.parseLong(last[0]), Long.parseLong(last[1]));
+        String payload = new String(batch.get(batch.size() - 1).getData(), StandardCharsets.US_ASCII);
+        return Long.parseLong(NUMBER.matcher(payload).results().findFirst().orElseThrow().group(1));
+    }
+
     static List<Long> numbers(Tool tool, String cluster, String topic) throws Exception {
         List<Long> found = new ArrayList<>();
         try (Reader<byte[]> reader = tool.client(cluster).newReader().topic(topic).receiverQueueSize(5000)

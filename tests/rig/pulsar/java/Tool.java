@@ -24,6 +24,7 @@ public final class Tool {
             produce CLUSTER TOPIC [--count 1] [--from 0] [--size 100] [--KIND …]     see Produce
             read    CLUSTER TOPIC                  all that is there, as its readers see it
             numbers CLUSTER TOPIC                  only what payloads begin with, m-NUMBER-
+            last    CLUSTER TOPIC                  the last of those numbers
             consume CLUSTER TOPIC SUBSCRIPTION [--count N] [--leave 3,5] [--nack] [--no-ack] [--compacted]     see Consume
             backlog CLUSTER TOPIC SUBSCRIPTION [--compacted]     the numbers that it delivers; see Consume
             table   CLUSTER TOPIC                  the number that a table view has for each key
@@ -33,7 +34,8 @@ public final class Tool {
             admin   CLUSTER …                      see Admin
             proxy   open CLUSTER | ID cut|refuse|mend|cut-at N|spoil N|swallow N|limit BYTES_PER_S|seen     see Proxy
             drain   CLUSTER TOPIC REMOTE           see Bench
-            arrive  CLUSTER TOPIC ENTRIES SOURCE OTHER_TOPIC     see Bench
+            traffic CLUSTER TOPIC [--rate N] [--size 100] [--to CLUSTER]     timed traffic in the background; see Traffic
+            sample | stop CLUSTER TOPIC            its latency since the last sample | ends it
             lag     CLUSTER TOPIC [FROM]           see Bench
             connect CLUSTER TOPIC                  a producer that stays connected
             attach  CLUSTER TOPIC SUBSCRIPTION     an exclusive consumer that stays connected
@@ -52,6 +54,7 @@ public final class Tool {
     private final Map<String, Transaction> transactions = new TreeMap<>();
     private final Map<String, PulsarClient> transactionClients = new TreeMap<>();
     private final Map<String, Load> loads = new TreeMap<>();
+    private final Map<String, Traffic> traffic = new TreeMap<>();
     private final Map<String, Closeable> connected = new TreeMap<>();
     private final Proxies proxies = new Proxies(this);
 
@@ -97,10 +100,13 @@ public final class Tool {
             case "produce" -> Produce.run(this, options);
             case "read" -> Read.all(this, cluster, words.get(1));
             case "numbers" -> Read.numbers(this, cluster, words.get(1));
+            case "last" -> Read.lastNumber(this, cluster, words.get(1));
             case "stored" -> Read.stored(this, cluster, words.get(1));
             case "admin" -> Admin.run(admin(cluster), words.subList(1, words.size()));
             case "drain" -> Bench.drain(admin(cluster), cluster, words.get(1), words.get(2));
-            case "arrive" -> Bench.arrive(admin(cluster), words.get(1), Long.parseLong(words.get(2)), client(words.get(3)), words.get(4));
+            case "traffic" -> traffic.put(words.get(1), new Traffic(this, options));
+            case "sample" -> traffic.get(words.get(1)).sample();
+            case "stop" -> traffic.remove(words.get(1)).stop();
             case "lag" -> Bench.lag(client(cluster), words.get(1), words.size() > 2 ? client(words.get(2)) : null);
             case "connect" -> keep(words, client(cluster).newProducer().topic(words.get(1)).create()).getProducerName();
             case "attach" -> keep(words, client(cluster).newConsumer().topic(words.get(1)).subscriptionName(words.get(2))
