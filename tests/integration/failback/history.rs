@@ -230,8 +230,9 @@ impl World {
         let (admin, to) = (self.admin(from), stuck.remote.as_deref().unwrap());
         println!("why, {from} to {to}, {topic}: {why}");
         let mut options = self.topology.options(from, to);
-        if why.contains("with a seek to earliest") {
-            if why.contains("do without them") {
+        // That section's last resort for each of these causes is the same seek.
+        if why.contains("with a seek to earliest") || why.contains("When a failback blocks") {
+            if why.contains("never received some messages") {
                 self.accepted_holes.borrow_mut().insert(topic.clone());
             }
             admin.seek(topic, to, StartAt::Earliest, Mode::Force).await.unwrap();
