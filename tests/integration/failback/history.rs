@@ -231,7 +231,7 @@ impl World {
         println!("why, {from} to {to}, {topic}: {why}");
         let mut options = self.topology.options(from, to);
         // That section's last resort for each of these causes is the same seek.
-        if why.contains("with a seek to earliest") || why.contains("When a failback blocks") {
+        if why.contains("When a failback blocks") {
             if why.contains("never received some messages") {
                 self.accepted_holes.borrow_mut().insert(topic.clone());
             }
