@@ -15,6 +15,20 @@ const IDLE_AFTER: u32 = 24;
 const IDLE_INTERVALS: usize = 3;
 /// Entries count as flowing for so long after each one.
 const FLOWING_TIME: Duration = Duration::from_secs(2);
+/// The record is rewritten at most once in so many reviews.
+const REVIEWS_PER_CHECKPOINT: u32 = 6;
+/// While a replication keeps up with flowing entries, a survey would show nothing new.
+/// It costs the broker as much as a hundred entries.
+const REVIEWS_PER_UNNEEDED_SURVEY: u32 = 3;
+
+/// What a session does when an interval has passed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Review {
+    Skip,
+    Survey,
+    /// A survey, and then a write of the record.
+    Checkpoint,
+}
 
 #[derive(Default)]
 pub(super) struct Pace {
@@ -23,6 +37,7 @@ pub(super) struct Pace {
     unchanged: u32,
     response_bytes: usize,
     last_delivery: Option<Instant>,
+    finished_reviews: u32,
 }
 
 impl Pace {
@@ -43,6 +58,22 @@ impl Pace {
         self.last_delivery.is_some_and(|time| time.elapsed() < FLOWING_TIME)
     }
 
+    pub(super) fn review(&self, needs_survey: bool) -> Review {
+        let is_due = |period| (self.finished_reviews + 1).is_multiple_of(period);
+        if is_due(REVIEWS_PER_CHECKPOINT) {
+            Review::Checkpoint
+        } else if needs_survey || !self.is_flowing() || is_due(REVIEWS_PER_UNNEEDED_SURVEY) {
+            Review::Survey
+        } else {
+            Review::Skip
+        }
+    }
+
+    /// A review that has failed is repeated after the next interval.
+    pub(super) fn finish_review(&mut self) {
+        self.finished_reviews += 1;
+    }
+
     /// The jitter spreads the topics that were opened together.
     pub(super) fn interval(&self, usual: Duration) -> Duration {
         let least = if self.unchanged >= IDLE_AFTER { IDLE_INTERVALS } else { 1 };
@@ -56,6 +87,29 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    fn six_reviews(pace: &mut Pace, needs_survey: bool) -> [Review; 6] {
+        std::array::from_fn(|_| {
+            let review = pace.review(needs_survey);
+            pace.finish_review();
+            review
+        })
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn surveys_are_skipped_only_while_a_replication_keeps_up_with_flowing_entries() {
+        use Review::{Checkpoint, Skip, Survey};
+        let none_skipped = [Survey, Survey, Survey, Survey, Survey, Checkpoint];
+        let mut pace = Pace::default();
+        assert_eq!(six_reviews(&mut pace, false), none_skipped);
+
+        pace.note_delivery();
+        assert_eq!(six_reviews(&mut pace, false), [Skip, Skip, Survey, Skip, Skip, Checkpoint]);
+        assert_eq!(six_reviews(&mut pace, true), none_skipped);
+
+        tokio::time::advance(FLOWING_TIME).await;
+        assert_eq!(six_reviews(&mut pace, false), none_skipped);
+    }
 
     #[test]
     fn idle_topics_and_large_responses_are_surveyed_less_often() {

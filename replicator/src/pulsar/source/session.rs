@@ -17,7 +17,7 @@ use super::compacted::without_compacted_out;
 use super::error::CursorError;
 use super::holes::{Content, Filtering, Holes};
 use super::machine::{Gap, GapKind, Inspection, Machine, Question, Step};
-use super::pace::Pace;
+use super::pace::{Pace, Review};
 use super::prefetch::Prefetch;
 use super::queue::Queue;
 use super::record::{Record, Stamp, new_epoch};
@@ -36,10 +36,6 @@ const ACK_INTERVAL: Duration = Duration::from_secs(1);
 /// The wait for a new anchor's first ack.
 const STAMP: Backoff = Backoff { first: Duration::from_millis(20), longest: ACK_INTERVAL };
 const STAMP_POLLS: usize = 6;
-/// The record is rewritten at most once in so many surveys.
-const SURVEYS_PER_CHECKPOINT: u32 = 6;
-/// A replication that keeps up makes one of so many surveys. It divides [`SURVEYS_PER_CHECKPOINT`].
-const INTERVALS_WHILE_KEEPING_UP: u32 = 3;
 /// After so many periodic surveys, an open transaction is reported.
 const TRANSACTION_SURVEYS: u32 = 3;
 /// After so many, an unreadable entry is. A bookie can restart in that time.
@@ -103,7 +99,6 @@ pub(super) struct Session {
     /// The entry that has not arrived, and at how many periodic surveys it was missing.
     overdue: Option<(Position, u32)>,
     pace: Pace,
-    surveys: u32,
     next_survey: Instant,
     next_ack: Instant,
     _counted: Arc<()>,
@@ -180,7 +175,6 @@ impl Session {
             must_forward_to: None,
             overdue: None,
             pace: Pace::default(),
-            surveys: 0,
             next_ack: Instant::now(),
         };
         session.take_survey(&internals, is_stamped, unix_time_ms())?;
@@ -633,8 +627,10 @@ impl Session {
 
     /// The periodic work.
     async fn review(&mut self) -> Result<(), CursorError> {
-        if self.keeps_up() && !(self.surveys + 1).is_multiple_of(INTERVALS_WHILE_KEEPING_UP) {
-            self.surveys += 1;
+        let needs_survey = self.needs_survey();
+        let review = self.pace.review(needs_survey);
+        if review == Review::Skip {
+            self.pace.finish_review();
             self.schedule_survey();
             return Ok(());
         }
@@ -653,8 +649,7 @@ impl Session {
         read.into_iter().for_each(|read| self.machine.reader_has_read(read));
         self.holes.last = None;
         // In the compacted history a probe replaces the reader, which may only be slow.
-        let may_probe = !self.machine.reads_history()
-            || (self.surveys + 1).is_multiple_of(SURVEYS_PER_CHECKPOINT);
+        let may_probe = !self.machine.reads_history() || review == Review::Checkpoint;
         // While entries arrive, the next one is only in flight.
         if may_probe && !self.pace.is_flowing() {
             self.probe().await?;
@@ -664,9 +659,9 @@ impl Session {
             self.shared.queue.lock().shrink();
         }
         self.bookies.iter_mut().for_each(|bookies| bookies.review());
-        self.surveys += 1;
+        self.pace.finish_review();
         let stamp = self.follow_queue();
-        if !self.surveys.is_multiple_of(SURVEYS_PER_CHECKPOINT) {
+        if review != Review::Checkpoint {
             // An idle topic does not get an ack for each new time.
             self.stamped.iter_mut().for_each(|sent| sent.caught_up_ms = stamp.caught_up_ms);
             return Ok(());
@@ -679,15 +674,13 @@ impl Session {
         Ok(())
     }
 
-    /// Whether entries flow, all of the last survey are replicated, and no sync waits for a survey.
-    /// A survey costs the broker as much as a hundred entries, and would show nothing new.
-    fn keeps_up(&mut self) -> bool {
+    /// Whether the replication is behind its last survey, or a subscription sync waits for the next one.
+    fn needs_survey(&mut self) -> bool {
         self.follow_queue();
-        self.pace.is_flowing()
-            && self.milestone.is_none()
-            && self.overdue.is_none()
-            && self.shared.queue.lock().ready_bytes == 0
-            && self.shared.surveys.receiver_count() == 0
+        self.milestone.is_some()
+            || self.overdue.is_some()
+            || self.shared.queue.lock().ready_bytes > 0
+            || self.shared.surveys.receiver_count() > 0
     }
 
     fn schedule_survey(&mut self) {
