@@ -7,7 +7,7 @@ use std::time::Duration;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-const RELEASE_INTERVAL: Duration = Duration::from_secs(5);
+const RELEASE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns freed memory to the system. By itself, mimalloc does that only while the process is busy.
 pub(crate) async fn release_freed_memory() {
