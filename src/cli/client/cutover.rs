@@ -242,7 +242,8 @@ fn counts(out: &mut dyn Write, report: &Cutover) -> io::Result<()> {
     if producers + consumers + in_flight > 0 {
         writeln!(
             out,
-            "{from} has {producers} producer and {consumers} consumer connections, and {in_flight} entries in flight"
+            "{from} has {producers} producer and {consumers} consumer connections, and {} in flight",
+            show::entries(in_flight)
         )?;
     }
     if let terminated @ 1.. = total(|it| it.terminated.into()) {

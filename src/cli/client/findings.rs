@@ -16,6 +16,10 @@ impl Group {
         self.0.push((text.into(), subject.into()));
     }
 
+    pub(super) fn has_many(&self) -> bool {
+        self.0.len() >= SHOWN_PER_GROUP
+    }
+
     /// Each distinct finding.
     pub(super) fn write(
         &self,
@@ -28,7 +32,7 @@ impl Group {
 
     /// Without wrapping, so that a script can search them. It groups only if they are many.
     pub(super) fn write_plain(&self, out: &mut dyn Write, is_verbose: bool) -> io::Result<()> {
-        self.lines(is_verbose || self.0.len() < SHOWN_PER_GROUP)
+        self.lines(is_verbose || !self.has_many())
             .iter()
             .try_for_each(|line| writeln!(out, "{line}"))
     }
@@ -53,7 +57,10 @@ impl Group {
     fn lines(&self, is_verbose: bool) -> Vec<String> {
         let mut alike = BTreeMap::<_, Vec<usize>>::new();
         for (index, (text, subject)) in self.0.iter().enumerate() {
-            let shape = text.replace(subject, "").replace(|it: char| it.is_ascii_digit(), "");
+            let shape = text
+                .replace(subject, "")
+                .replace(|it: char| it.is_ascii_digit(), "")
+                .replace("entries", "entry");
             let stands_alone = is_verbose || subject.is_empty();
             alike.entry((shape, stands_alone.then_some(index))).or_default().push(index);
         }

@@ -2,6 +2,7 @@
 
 #![expect(clippy::ptr_arg, reason = "a format takes the type that its report is parsed into")]
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Write};
 
@@ -61,6 +62,10 @@ pub(super) fn interrupted(left: u64) -> Health {
     }
     say(format_args!("interrupted: {left} entries are left"));
     Health::Unhealthy
+}
+
+pub(super) fn entries(count: u64) -> String {
+    if count == 1 { "1 entry".into() } else { format!("{count} entries") }
 }
 
 /// The name that a value has in JSON.
@@ -254,8 +259,11 @@ pub(super) fn why(
     if statuses.is_empty() {
         writeln!(out, "no selected topic is replicated; see georepl replicate --help")?;
     }
+    // A group shows its first member.
+    let mut worst_first = Vec::from_iter(statuses);
+    worst_first.sort_by_key(|it| Reverse(it.backlog));
     let mut groups = BTreeMap::<_, Group>::new();
-    for it in statuses {
+    for it in worst_first {
         let to = it.remote.as_ref().map_or_else(String::new, |remote| format!(" to {remote}"));
         groups
             .entry((!it.stuck, &it.remote))
@@ -263,6 +271,10 @@ pub(super) fn why(
             .add(&format!("{}{to}", it.topic), &it.why);
     }
     groups.values().try_for_each(|group| group.write_plain(out, is_verbose))?;
+    let backlog: u64 = statuses.iter().filter_map(|it| it.backlog).sum();
+    if backlog > 0 && !is_verbose && groups.values().any(Group::has_many) {
+        writeln!(out, "the known backlogs add up to {}; --verbose shows each", entries(backlog))?;
+    }
     for ReplicationStatus { topic, remote, quarantine, .. } in statuses {
         let it = match remote {
             Some(remote) => format!("{topic} to {remote}"),
@@ -499,6 +511,28 @@ pub(super) fn changed(out: &mut dyn Write, report: &Changed) -> Shown {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn why_shows_the_largest_backlog_of_a_group_and_the_total() {
+        let statuses = [0, 1, 700, 30, 2].map(|backlog| {
+            json!({
+                "topic": format!("t{backlog}"),
+                "remote": "east",
+                "backlog": backlog,
+                "reason": "connecting",
+                "since_seconds": 1.0,
+                "why": format!("{} behind: connecting", entries(backlog)),
+                "stuck": false,
+            })
+        });
+        let mut out = Vec::new();
+        why(&mut out, &serde_json::from_value(json!(statuses)).unwrap(), false).unwrap();
+        assert_eq!(
+            String::from_utf8(out).unwrap(),
+            "t700 to east: 700 entries behind: connecting (and 4 similar)\n\
+             the known backlogs add up to 733 entries; --verbose shows each\n"
+        );
+    }
 
     #[test]
     fn each_kind_of_progress_has_its_own_line() {
