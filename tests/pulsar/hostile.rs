@@ -26,14 +26,14 @@ type Lie = fn(SendReceipt) -> Vec<Deed>;
 
 /// What is said of an entry that is not stored, and what `why` makes of it.
 const LIES: [(Lie, &str); 11] = [
-    (|_| vec![], "skipped the receipt"),
-    (|r| vec![say(SendReceipt { sequence_id: r.sequence_id + 1, ..r })], "skipped the receipt"),
-    (|r| vec![say(SendReceipt { highest_sequence_id: Some(1 << 40), ..r })], "skipped the receipt"),
-    (|r| vec![say(SendReceipt { highest_sequence_id: None, ..r })], "skipped the receipt"),
-    (|r| vec![say(SendReceipt { producer_id: 1 << 40, ..r })], "skipped the receipt"),
+    (|_| vec![], "no receipt in time"),
+    (|r| vec![say(SendReceipt { sequence_id: r.sequence_id + 1, ..r })], "no receipt in time"),
+    (|r| vec![say(SendReceipt { highest_sequence_id: Some(1 << 40), ..r })], "no receipt in time"),
+    (|r| vec![say(SendReceipt { highest_sequence_id: None, ..r })], "no receipt in time"),
+    (|r| vec![say(SendReceipt { producer_id: 1 << 40, ..r })], "no receipt in time"),
     (|r| vec![say(SendReceipt { message_id: Some(MessageId::NONE), ..r })], "does not prove"),
     (|r| vec![say(SendReceipt { message_id: None, ..r })], "does not prove"),
-    (|r| vec![Deed::Write(wire::encoded(r).slice(..9))], "skipped the receipt"),
+    (|r| vec![Deed::Write(wire::encoded(r).slice(..9))], "no receipt in time"),
     (|r| vec![Deed::Write(wire::encoded(r).slice(..9)), Deed::HangUp], "closed the connection"),
     (|_| vec![Deed::Write(vec![0xff; 4].into())], "a frame of 4294967295 bytes"),
     (|_| vec![Deed::Write(vec![0, 0, 0, 4, 0, 0, 0, 9].into())], "shorter than its command"),

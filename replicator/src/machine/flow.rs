@@ -343,7 +343,7 @@ impl<E> Flow<E> {
         self.receipt_expiries.count();
         let said = self.not_writable.take();
         let message = said.clone();
-        let silent = || "the remote skipped the receipt for an entry".into();
+        let silent = || "the remote sent no receipt in time".into();
         self.retry_open(now, message.unwrap_or_else(silent), limits);
         self.not_writable = said;
     }
