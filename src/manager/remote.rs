@@ -1,7 +1,7 @@
 //! The destination of replications.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 
 use async_trait::async_trait;
 use georepl_replicator::{
@@ -40,6 +40,8 @@ pub struct Remote {
     pub(crate) subscriptions: Vec<String>,
     pub(crate) policies: bool,
     pub(crate) permissions: bool,
+    /// The warning that an earlier run copied the policies is logged for one topic only.
+    pub(super) policies_notice: Arc<Once>,
     #[cfg(feature = "pulsar")]
     pub(super) policy_log: Arc<PolicyLog>,
     #[cfg(feature = "pulsar")]
@@ -97,6 +99,7 @@ impl Remote {
             subscriptions: Vec::new(),
             policies: false,
             permissions: false,
+            policies_notice: Arc::new(Once::new()),
             #[cfg(feature = "pulsar")]
             policy_log: Arc::default(),
             #[cfg(feature = "pulsar")]

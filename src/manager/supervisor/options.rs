@@ -43,7 +43,7 @@ pub(super) async fn compare_options(job: &Job, cursor: &dyn LogSource) -> Result
         let keeps = options.until_drained;
         if stored.policies && !remote.policies && !keeps {
             let notice = "the last run had --policies; this one and a later cutover leave them out";
-            job.log_notice(&notice);
+            remote.policies_notice.call_once(|| job.log_notice(&notice));
         }
         stored.policies = remote.policies || (keeps && stored.policies);
         stored.permissions =
