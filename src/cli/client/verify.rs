@@ -42,6 +42,7 @@ fn show(out: &mut dyn Write, report: &Verified, ignore_backlog: bool) -> io::Res
         "not comparable",
     ]);
     let (mut lines, mut failed, mut matched) = (Vec::new(), 0, 0);
+    let mut has_backlog = false;
     let mut backlogs = Group::default();
     for VerifiedTopic { topic, report, error } in topics {
         let mut note = |line: &str| lines.push(format!("{topic}: {line}"));
@@ -95,12 +96,16 @@ fn show(out: &mut dyn Write, report: &Verified, ignore_backlog: bool) -> io::Res
             note("nothing was compared, because no entry is still on both sides");
         }
         failed += usize::from(differs || it.backlog > 0 && !ignore_backlog);
+        has_backlog |= it.backlog > 0;
         matched += it.matched;
     }
     table.omit_columns(4, "0");
     writeln!(out, "entries from {from} to {to}:\n{table}")?;
     lines.iter().try_for_each(|line| writeln!(out, "{line}"))?;
     backlogs.write_plain(out, false)?;
+    if has_backlog && !ignore_backlog {
+        writeln!(out, "under live traffic, --ignore-backlog accepts what is not replicated yet")?;
+    }
     if failed > 0 {
         writeln!(out, "{failed} of {} topics failed the comparison", topics.len())?;
         return Ok(Health::Unhealthy);
