@@ -120,6 +120,9 @@ pub struct CursorStatus {
     pub replicating: bool,
     /// Whether an operator has paused the replication.
     pub paused: bool,
+    /// Whether the replication has stalled and retries by itself. [`Admin::why`] has the cause.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub retrying: bool,
     /// The process that is connected to a Pulsar source's subscription, or the region's other daemon.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
@@ -313,6 +316,7 @@ impl Admin {
                 reason,
                 replicating: found.is_replicating,
                 paused: stored.paused_for.is_some(),
+                retrying: found.state == State::Retrying,
                 shard: stored.shard().map(Into::into),
                 owner: stored.owner,
                 shard_note: stored.shard,

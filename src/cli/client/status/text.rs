@@ -48,6 +48,7 @@ fn shape(partition: &TopicStatus) -> String {
                 &it.cursor,
                 &it.reason,
                 it.paused,
+                it.retrying,
                 it.backlog.is_some(),
                 &it.quarantine,
                 &it.shard,
@@ -164,6 +165,10 @@ fn write(out: &mut dyn Write, report: &Status, shows_positions: bool) -> io::Res
                     .as_ref()
                     .map(|reason| (&*topic.topic, format!("{}: {reason}", cursor.cursor))),
             );
+            if cursor.retrying {
+                let text = format!("{}: stalled and retrying; see georepl why", cursor.cursor);
+                reasons.push((&*topic.topic, text));
+            }
             let quarantine = cursor.quarantine.as_ref();
             let quarantine = quarantine.map_or_else(String::new, |it| it.entries.to_string());
             let rest = [cursor.cursor.clone(), mark_delete, backlog, quarantine];
