@@ -133,6 +133,7 @@ fn verify_names_missing_and_repeated_entries_of_a_directory() {
     let behind = verify(&[]);
     assert_eq!(behind.status.code(), Some(1));
     assert!(words(&behind).0.contains("is missing in east: not replicated yet"), "{behind:?}");
+    assert!(words(&behind).0.contains("--ignore-backlog accepts"), "{behind:?}");
     assert_ok(&verify(&["--ignore-backlog"]));
     site.replicate();
     assert_ok(&verify(&[]));

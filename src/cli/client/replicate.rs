@@ -123,7 +123,8 @@ pub(super) async fn run(args: ReplicateArgs, interrupt: Interrupt) -> Result<Hea
         total.include(&earlier);
         report = serde_json::to_value(&total).map_err(Failure::failed)?;
     }
-    let health = show::print(&report, &output, show::replicated)?;
+    let has_drained = !follow && !interrupted;
+    let health = show::print(&report, &output, |out, it| show::replicated(out, it, has_drained))?;
     if let Some(shard) = shard {
         let topics = total.topics.len();
         say(format_args!(

@@ -31,7 +31,7 @@ type Shown = io::Result<Health>;
 pub(super) fn print<T: DeserializeOwned>(
     report: &Value,
     output: &Output,
-    format: Format<T>,
+    format: impl FnOnce(&mut dyn Write, &T) -> Shown,
 ) -> Result<Health, Failure> {
     let mut text = Vec::new();
     let health = format(&mut text, &parse(report)?).expect("writing to memory succeeds");
@@ -150,7 +150,8 @@ pub(super) fn published(out: &mut dyn Write, report: &Published) -> Shown {
     Ok(Health::Healthy)
 }
 
-pub(super) fn replicated(out: &mut dyn Write, report: &Replicated) -> Shown {
+/// `has_drained`: the run ended by itself, so a remaining backlog is newer than the run.
+pub(super) fn replicated(out: &mut dyn Write, report: &Replicated, has_drained: bool) -> Shown {
     let Replicated { from, to, topics, .. } = report;
     writeln!(out, "entries from {from} to {to}:")?;
     let mut table = table(&["topic", "published", "duplicates", "filtered", "rewinds", "backlog"]);
@@ -187,6 +188,8 @@ pub(super) fn replicated(out: &mut dyn Write, report: &Replicated) -> Shown {
         if let Some(reason) = &it.failed {
             failures.entry(reason).or_default().push(&*it.topic);
             health = Health::Unhealthy;
+        } else if it.backlog > 0 && has_drained {
+            note("the backlog arrived during this run, and the next run sends it".into());
         } else if it.backlog > 0 {
             note(it.why.clone());
         }
@@ -532,6 +535,22 @@ mod tests {
             "t700 to east: 700 entries behind: connecting (and 4 similar)\n\
              the known backlogs add up to 733 entries; --verbose shows each\n"
         );
+    }
+
+    #[test]
+    fn a_drained_run_does_not_claim_to_wait_for_entries() {
+        let mut topic = georepl::manager::Progress::default();
+        (topic.topic, topic.backlog) = ("orders".into(), 1);
+        topic.why = "waiting for new entries".into();
+        let report = parse(&json!({ "from": "west", "to": "east", "topics": [topic] })).unwrap();
+        for (has_drained, note) in [
+            (true, "orders: the backlog arrived during this run, and the next run sends it"),
+            (false, "orders: waiting for new entries"),
+        ] {
+            let mut out = Vec::new();
+            replicated(&mut out, &report, has_drained).unwrap();
+            assert_eq!(String::from_utf8(out).unwrap().lines().last(), Some(note));
+        }
     }
 
     #[test]

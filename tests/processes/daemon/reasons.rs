@@ -123,11 +123,13 @@ impl Trouble {
         for (reason, state) in STUCK.map(|it| (it, "stuck")).into_iter().chain(OTHERS) {
             assert_agree(&daemon, command, reason, state);
         }
-        let status = command("status");
-        let topics = status["topics"].as_array().unwrap();
-        let cursors = topics.iter().flat_map(|topic| topic["cursors"].as_array().unwrap());
-        let retrying = cursors.filter(|it| it["retrying"] == true).map(|it| &it["cursor"]);
-        assert_eq!(Vec::from_iter(retrying), ["pulsar.repl.connecting"], "{status}");
+        until("status to report only the unreachable remote as retrying", || {
+            let status = command("status");
+            let topics = status["topics"].as_array().unwrap();
+            let cursors = topics.iter().flat_map(|topic| topic["cursors"].as_array().unwrap());
+            let retrying = cursors.filter(|it| it["retrying"] == true).map(|it| &it["cursor"]);
+            (Vec::from_iter(retrying) == ["pulsar.repl.connecting"]).then_some(())
+        });
         daemon
     }
 }
