@@ -50,6 +50,8 @@ Examples:
         output: Output,
     },
     /// Print a topic's messages, one per line, without creating a subscription.
+    ///
+    /// A compressed, encrypted or chunked entry from Pulsar is printed as it is stored.
     #[command(after_help = "\
 Examples:
   georepl consume --region data/west orders
@@ -67,7 +69,7 @@ Examples:
         /// Wait for new messages until interrupted
         #[arg(long)]
         follow: bool,
-        /// Stop after this many messages
+        /// Stop after this many entries. A batch from Pulsar is one entry
         #[arg(long, value_name = "N")]
         count: Option<u64>,
         #[command(flatten)]

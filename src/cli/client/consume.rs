@@ -18,14 +18,17 @@ use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
 use crate::config::Location;
 use crate::control::protocol::{Command, ConsumeRequest, Consumed, Start, Until};
-use crate::control::{ATTACH_TIMEOUT, ConsumedEntry, HANDOVER_TIMEOUT, decode_entry};
-use crate::control::{Exit, Failure, say};
+use crate::control::{
+    ATTACH_TIMEOUT, ConsumedEntry, Exit, Failure, HANDOVER_TIMEOUT, decode_entry, say,
+};
 
 /// How an entry is printed.
 #[derive(Clone, Copy)]
 enum Form {
     /// Its bytes, and a new line.
     Line,
+    /// A line for each message of a stored entry.
+    Payloads,
     /// Its bytes alone.
     Raw,
     Json,
@@ -172,10 +175,13 @@ impl Printer {
                         say("warning: retention may have deleted messages before they were read");
                     }
                     // An older owner sends only the payload.
-                    if let Form::Json | Form::Message = self.form {
-                        self.form =
-                            if progress["stored"] == true { Form::Message } else { Form::Json };
-                    }
+                    self.form = match (self.form, progress["stored"] == true) {
+                        (Form::Json, true) => Form::Message,
+                        (Form::Message, false) => Form::Json,
+                        (Form::Line, true) => Form::Payloads,
+                        (Form::Payloads, false) => Form::Line,
+                        (form, _) => form,
+                    };
                     Ok(())
                 }
                 Response::Done(report) => {
@@ -229,6 +235,10 @@ fn put(out: &mut impl Write, entry: &ConsumedEntry, form: Form) -> io::Result<()
             out.write_all(payload)?;
             out.write_all(b"\n")
         }
+        Form::Payloads => payloads(payload).iter().try_for_each(|payload| {
+            out.write_all(payload)?;
+            out.write_all(b"\n")
+        }),
         Form::Raw => out.write_all(payload),
         Form::Json | Form::Message => {
             let message = matches!(form, Form::Message).then(|| describe(payload)).flatten();
@@ -237,6 +247,16 @@ fn put(out: &mut impl Write, entry: &ConsumedEntry, form: Form) -> io::Result<()
             writeln!(out, "{entry}")
         }
         Form::Hexadecimal => writeln!(out, "{position} {}", hexadecimal(payload)),
+    }
+}
+
+/// An entry that cannot be unpacked, such as a compressed one, has one payload as it is stored.
+fn payloads(entry: &Bytes) -> Vec<Bytes> {
+    match Message::decode(entry.clone()) {
+        Ok(messages) => messages.into_iter().map(|message| message.payload).collect(),
+        Err(_) => {
+            vec![Frame::parse(entry.clone()).map_or_else(|_| entry.clone(), |it| it.payload())]
+        }
     }
 }
 
