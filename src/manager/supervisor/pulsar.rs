@@ -527,10 +527,14 @@ impl<'a> PulsarAttempt<'a> {
     fn wait_for(&self, reason: Reason, detail: String) {
         let (topic, remote) = self.job.link();
         let is_new = self.job.replication.progress().waiting.as_deref() != Some(reason.name());
+        // Every unload causes it. The daemon and `replicate` log a stall that lasts.
+        let is_routine = reason == Reason::SourceUnavailable;
         self.job.replication.started(Phase::Waiting(reason, detail.clone()));
         match self.job.replication.snapshot().state {
             _ if !is_new => {}
-            ReplicationState::Blocked | ReplicationState::Retrying => self.job.warn(&detail),
+            ReplicationState::Blocked | ReplicationState::Retrying if !is_routine => {
+                self.job.warn(&detail)
+            }
             _ => tracing::info!(topic, remote, "{detail}"),
         }
     }

@@ -169,6 +169,24 @@ fn topic_that_the_brokers_cannot_load_is_stuck_and_a_restored_remote_is_noticed(
 }
 
 #[test]
+fn unload_is_not_logged_as_a_failure() {
+    let route = Route::new(&SHARED);
+    let (Route { shell, west, east, .. }, topic) = (&route, route.topic("t"));
+    route.produce(&topic, 0..2);
+    let config = format!(
+        "source = '{west}'\n{HTTP}[remote.east]\nurl = '{east}'\n\
+         [[rule]]\nmatch = '{topic}'\nto = 'east'\n"
+    );
+    let daemon = Daemon::start(env!("CARGO_BIN_EXE_georepl"), shell.0.path(), &config);
+    route.arrive(&topic, 0..2);
+    route.admin(format!("unload {topic}"));
+    route.produce(&topic, 2..4);
+    route.arrive(&topic, 0..4);
+    let log = daemon.log().concat();
+    assert!(!log.contains("replication failed: the source broker closed"), "{log}");
+}
+
+#[test]
 fn remote_with_too_few_bookies_ends_a_run_with_the_cause() {
     let route = Route::new(&SHARED);
     let (Route { shell, east, namespace, .. }, topic) = (&route, route.topic("t"));
