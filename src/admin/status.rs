@@ -99,6 +99,10 @@ pub struct TopicStatus {
     /// For a Pulsar source with shards, the remotes to which no process replicates it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unowned: Vec<String>,
+    /// In a backup of Pulsar, why the last run has not completed the topic. That run may still be in
+    /// progress, so the region stays healthy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub incomplete_backup: Option<String>,
 }
 
 /// The state of a cursor.
@@ -336,9 +340,30 @@ impl Admin {
         let (state, reason, received) = (record.state, record.refusal, record.arrivals);
         let (entries, bytes) = (record.entries, record.bytes);
         let unowned = Vec::new();
-        let status =
-            TopicStatus { topic, state, reason, entries, bytes, cursors, received, unowned };
+        #[cfg(feature = "pulsar")]
+        let incomplete_backup = self.incomplete_backup(&topic).await;
+        #[cfg(not(feature = "pulsar"))]
+        let incomplete_backup = None;
+        let status = TopicStatus {
+            topic,
+            state,
+            reason,
+            entries,
+            bytes,
+            cursors,
+            received,
+            unowned,
+            incomplete_backup,
+        };
         TopicReport { status, warnings, senders: record.senders }
+    }
+
+    #[cfg(feature = "pulsar")]
+    async fn incomplete_backup(&self, topic: &str) -> Option<String> {
+        match crate::manager::Records::load(self.source().region()?, topic).await {
+            Ok(records) => records.last_runs().iter().find_map(|run| run.describe_incomplete()),
+            Err(error) => Some(error.to_string()),
+        }
     }
 }
 

@@ -36,6 +36,19 @@ impl<'a> LastRun<'a> {
         self.failure.filter(|_| !is_restored)
     }
 
+    /// `None` if it has recorded its end.
+    pub(crate) fn describe_incomplete(&self) -> Option<String> {
+        let cluster = self.cluster;
+        match self.failure {
+            Some(cause) => Some(format!("the last backup from {cluster} failed: {cause}")),
+            None => self.is_unfinished().then(|| {
+                format!(
+                    "the backup from {cluster} is unfinished; run it again unless it is running"
+                )
+            }),
+        }
+    }
+
     /// Whether it has failed in a topic that is known to be newer than the backed-up one.
     pub(crate) fn has_failed_in_successor(&self) -> bool {
         self.failed_in.is_some_and(|topic| topic.is_later_than(&self.topic))

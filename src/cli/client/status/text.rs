@@ -32,14 +32,14 @@ pub(super) fn summary(out: &mut dyn Write, report: &Status) -> io::Result<Health
     write(out, &summary, false)
 }
 
-/// What the tables show of a partition, apart from its name and its counts.
+/// What the tables show of a partition, apart from its name, counts, times and ports.
 fn shape(partition: &TopicStatus) -> String {
-    let mut shape = format!(
-        "{:?}",
-        (&partition.state, &partition.reason, &partition.received, &partition.unowned)
-    );
+    let TopicStatus { state, reason, unowned, incomplete_backup, .. } = partition;
+    let peers = Vec::from_iter(partition.received.iter().map(|it| &it.peer));
+    let mut shape = format!("{:?}", (state, reason, peers, unowned, incomplete_backup));
     for it in &partition.cursors {
-        let process = it.owner.as_ref().filter(|_| it.shard.is_some() || it.read_path.is_some());
+        let process =
+            it.owner.as_deref().map(host).filter(|_| it.shard.is_some() || it.read_path.is_some());
         let problems =
             Vec::from_iter(it.subscriptions.iter().map(|it| (&it.subscription, &it.problem)));
         shape += &format!(
@@ -61,13 +61,25 @@ fn shape(partition: &TopicStatus) -> String {
     shape
 }
 
+/// One process has many connections to a broker, each with its own port.
+fn host(owner: &str) -> &str {
+    match owner.rsplit_once(':') {
+        Some((host, port)) if port.parse::<u16>().is_ok() => host,
+        _ => owner,
+    }
+}
+
 fn sum(topic: &str, partitions: &[&TopicStatus]) -> TopicStatus {
     let mut sum = partitions[0].clone();
     for partition in &partitions[1..] {
         sum.topic = format!("{topic} ({} partitions)", partitions.len());
         sum.entries += partition.entries;
         sum.bytes += partition.bytes;
+        for (sum, arrival) in sum.received.iter_mut().zip(&partition.received) {
+            sum.last_arrival = sum.last_arrival.max(arrival.last_arrival);
+        }
         for (sum, cursor) in sum.cursors.iter_mut().zip(&partition.cursors) {
+            sum.owner = cursor.owner.as_deref().map(|owner| host(owner).into());
             sum.backlog = sum.backlog.zip(cursor.backlog).map(|(a, b)| a + b);
             for (sum, cost) in sum.subscriptions.iter_mut().zip(&cursor.subscriptions) {
                 sum.would_lose += cost.would_lose;
@@ -135,6 +147,7 @@ fn write(out: &mut dyn Write, report: &Status, shows_positions: bool) -> io::Res
                 .as_ref()
                 .map(|reason| (&*topic.topic, format!("{}: {reason}", topic.state))),
         );
+        reasons.extend(topic.incomplete_backup.clone().map(|text| (&*topic.topic, text)));
         let state = topic.state.clone();
         let mut first =
             [topic.topic.clone(), state, topic.entries.to_string(), topic.bytes.to_string()];
@@ -241,4 +254,33 @@ fn failovers(out: &mut dyn Write, report: &Status) -> io::Result<()> {
         }
     }
     if rows.is_empty() { Ok(()) } else { writeln!(out, "entries after a failover now:\n{rows}") }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn partitions_are_added_up_despite_their_ports_and_arrival_times() {
+        let topics = [(0, "a:4001"), (1, "a:4002"), (2, "b:4001")].map(|(index, owner)| {
+            json!({
+                "topic": format!("t-partition-{index}"),
+                "state": "LedgerOpened",
+                "entries": 1,
+                "bytes": 1,
+                "cursors": [{ "cursor": "georepl.east", "owner": owner, "read_path": "bookies" }],
+                "received": [{ "peer": "north", "last_arrival": index * 1_000 }],
+            })
+        });
+        let report = json!({ "region": "west", "healthy": true, "bookies": [], "topics": topics });
+        let mut out = Vec::new();
+        summary(&mut out, &serde_json::from_value(report).unwrap()).unwrap();
+        let text = String::from_utf8(out).unwrap();
+        for part in ["t (2 partitions)", "1970-01-01T00:00:01Z", "t-partition-2", "b:4001"] {
+            assert!(text.contains(part), "{part}: {text}");
+        }
+        assert!(!text.contains("a:400"), "{text}");
+    }
 }

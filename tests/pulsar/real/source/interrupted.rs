@@ -50,6 +50,25 @@ fn backup_that_is_killed_during_its_start_fails_a_restore_for_all_its_topics() {
 }
 
 #[test]
+fn status_and_consume_show_what_a_backup_of_batches_has() {
+    let route = Route::new(&SHARED);
+    let (Route { shell, west, .. }, topic) = (&route, route.topic("t"));
+    SHARED.java(format!("produce west {topic} --count 600 --batch 3"));
+    let back_up = format!("replicate --from {west} --to backup --subscriptions {topic}");
+    let consume = format!("consume --region backup {topic}");
+    let is_unfinished = || shell.run("status --region backup", 0)[0].contains("is unfinished");
+
+    let mut slow = shell.spawn(&format!("{back_up} --rate 1 --follow"));
+    slow.until(|| route.has_text(&consume));
+    slow.stop();
+    assert!(is_unfinished());
+
+    shell.run(&back_up, 0);
+    assert!(!is_unfinished());
+    assert_eq!(shell.run(&consume, 0)[0].lines().count(), 600);
+}
+
+#[test]
 fn failed_run_without_subscriptions_fails_a_restore() {
     let route = Route::new(&SHARED);
     let (Route { shell, west, .. }, topic) = (&route, route.topic("t"));
@@ -59,6 +78,7 @@ fn failed_run_without_subscriptions_fails_a_restore() {
     route.produce(&topic, 3..5);
     shell.run(&format!("pause {topic} --region {west} --remote copy"), 0);
     shell.run(&copy, 1);
+    assert!(shell.run("status --region copy", 0)[0].contains("the last backup from west failed"));
     shell.run("replicate --from copy --to offsite --all --forward", 0);
     for directory in ["copy", "offsite"] {
         let failure = route.failure(&route.restore_of(directory));
