@@ -1,4 +1,4 @@
-//! Runs the commands of `docs/migrate-pulsar.md`.
+//! Runs the commands of `docs/migrate-pulsar.md` and `docs/operations/take-over.md`.
 
 use std::path::Path;
 use std::process::Command;
@@ -10,7 +10,10 @@ use super::Route;
 use super::live::Waiting;
 use crate::shell::{Background, Shell};
 
-const GUIDE: &str = include_str!("../../../../docs/migrate-pulsar.md");
+const GUIDE: &str = concat!(
+    include_str!("../../../../docs/migrate-pulsar.md"),
+    include_str!("../../../../docs/operations/take-over.md")
+);
 
 /// The guide's code blocks under a heading.
 fn blocks<const N: usize>(heading: &str) -> [&'static str; N] {
@@ -83,8 +86,8 @@ fn namespace_is_migrated_and_moved_back() {
     route.run(blocks::<1>("Clean up")[0]);
     assert!(route.admin(format!("stats {topic}"))["subscriptions"]["georepl.east"].is_null());
 
-    let [follow_back, switch_back] = blocks("Move back");
-    let _following = route.follow(follow_back);
+    let [follow_back, switch_back, clean_up] = blocks("Move back");
+    let following = route.follow(follow_back);
     DEFAULTS.java(format!("produce east {topic} --from 11 --count 2 --batch 2"));
     DEFAULTS.java(format!("consume east {topic} app --count 6 --leave 9"));
     DEFAULTS.java_until(format!("numbers west {topic}"), |read| {
@@ -92,6 +95,14 @@ fn namespace_is_migrated_and_moved_back() {
     });
     route.run(switch_back);
     assert_eq!(route.deliveries("west", &topic, "app"), [9, 12]);
+
+    drop(following);
+    let anchor = || {
+        DEFAULTS.java(format!("admin east stats {topic}"))["subscriptions"]["georepl.west"].take()
+    };
+    until("the anchor to be free", || anchor()["consumers"].as_array()?.is_empty().then_some(()));
+    route.run(clean_up);
+    assert!(anchor().is_null());
 }
 
 #[test]
