@@ -16,6 +16,16 @@ require() {
     return 1
 }
 
+# Runs a program of a PyPI package, which it installs if needed.
+python_tool() {
+    local package=$1 program=$2
+    shift 2
+    local directory=${CARGO_TARGET_DIR:-target}/python-tools/$program
+    require pip3 python3-pip
+    [ -x "$directory/bin/$program" ] || pip3 install --quiet --target "$directory" "$package"
+    "$directory/bin/$program" "$@"
+}
+
 # On a full disk the bookies become read-only, and each test with real servers waits for its timeout.
 require_disk_space() {
     local directory free
