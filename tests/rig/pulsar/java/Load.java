@@ -16,7 +16,8 @@ final class Load {
 
     Load(PulsarClient client, Tool.Options options) throws Exception {
         from = options.number("from", 0);
-        producer = client.newProducer().topic(options.words.get(1)).enableBatching(false)
+        producer = client.newProducer().topic(options.words.get(1)).enableBatching(options.has("batch-ms"))
+                .batchingMaxPublishDelay(options.number("batch-ms", 1), TimeUnit.MILLISECONDS)
                 .sendTimeout(0, TimeUnit.SECONDS).blockIfQueueFull(true).create();
         Runnable publish = () -> sent.add(producer.sendAsync(Produce.payload(options, from + sent.size())));
         clock.scheduleWithFixedDelay(publish, 0, 1_000_000 / options.number("rate", 500), TimeUnit.MICROSECONDS);

@@ -28,8 +28,10 @@ public final class Tool {
             consume CLUSTER TOPIC SUBSCRIPTION [--count N] [--leave 3,5] [--nack] [--no-ack] [--compacted]     see Consume
             backlog CLUSTER TOPIC SUBSCRIPTION [--compacted]     the numbers that it delivers; see Consume
             table   CLUSTER TOPIC                  the number that a table view has for each key
-            load    CLUSTER TOPIC [--from 0] [--rate 500] [--size 100]     publishes in the background
+            load    CLUSTER TOPIC [--from 0] [--rate 500] [--size 100] [--batch-ms N]     publishes in the background
             finish  CLUSTER TOPIC                  ends that, and answers the next number
+            listen  CLUSTER TOPIC SUBSCRIPTION [--shared]     consumes in the background; see Application
+            received | leave CLUSTER TOPIC SUBSCRIPTION       the numbers that it has acknowledged | also ends it
             stored  CLUSTER TOPIC                  the entries in hexadecimal, from the bookies
             admin   CLUSTER …                      see Admin
             proxy   open CLUSTER | ID cut|refuse|mend|cut-at N|spoil N|swallow N|limit BYTES_PER_S|seen     see Proxy
@@ -45,6 +47,7 @@ public final class Tool {
             commit | abort CLUSTER TOPIC           ends that transaction
             token   ROLE [SECONDS]
             serve   (commands follow as lines of standard input, each with its answer; one that fails ends nothing)
+            A producer or a consumer logs in as a superuser, unless its cluster is written ROLE@CLUSTER.
             """;
     private static final ObjectMapper JSON = new ObjectMapper();
 
@@ -54,6 +57,7 @@ public final class Tool {
     private final Map<String, Transaction> transactions = new TreeMap<>();
     private final Map<String, PulsarClient> transactionClients = new TreeMap<>();
     private final Map<String, Load> loads = new TreeMap<>();
+    private final Map<String, Application> applications = new TreeMap<>();
     private final Map<String, Traffic> traffic = new TreeMap<>();
     private final Map<String, Closeable> connected = new TreeMap<>();
     private final Proxies proxies = new Proxies(this);
@@ -120,6 +124,9 @@ public final class Tool {
             case "table" -> Read.table(this, cluster, words.get(1));
             case "load" -> loads.put(cluster + words.get(1), new Load(client(cluster), options));
             case "finish" -> loads.remove(cluster + words.get(1)).finish();
+            case "listen" -> applications.put(words.toString(), new Application(client(cluster), options));
+            case "received" -> applications.get(words.toString()).received();
+            case "leave" -> applications.remove(words.toString()).stop();
             case "begin" -> begin(cluster, words.get(1), options);
             case "commit" -> transactions.remove(words.get(1)).commit().get();
             case "abort" -> transactions.remove(words.get(1)).abort().get();
@@ -169,9 +176,12 @@ public final class Tool {
     PulsarClient client(String cluster) throws Exception {
         PulsarClient known = clients.get(cluster);
         if (known == null) {
-            String url = cluster.contains("://") ? cluster : "pulsar://127.0.0.1:" + port(cluster, "broker");
-            var builder = PulsarClient.builder().serviceUrl(url);
-            known = builder.authentication(AuthenticationFactory.token(() -> own())).build();
+            int at = cluster.indexOf('@');
+            String name = cluster.substring(at + 1);
+            String role = at < 0 ? Cluster.ADMIN : cluster.substring(0, at);
+            String url = name.contains("://") ? name : "pulsar://127.0.0.1:" + port(name, "broker");
+            String token = Cluster.token(dir.resolve("secret"), role, Optional.empty());
+            known = PulsarClient.builder().serviceUrl(url).authentication(AuthenticationFactory.token(token)).build();
             clients.put(cluster, known);
         }
         return known;
