@@ -15,3 +15,7 @@ mod of_0_1_1 {
 mod of_0_1_2 {
     include!("../fixtures/released/0.1.2/api.rs");
 }
+
+mod of_0_1_3 {
+    include!("../fixtures/released/0.1.3/api.rs");
+}

@@ -3,6 +3,7 @@
 use georepl::Region;
 use georepl::manager::{SubscriptionPositions, SubscriptionStore};
 use georepl_tests::daemon::{Daemon, HTTP, until};
+use georepl_tests::released::SINCE_0_1_2;
 
 use super::Regions;
 
@@ -82,27 +83,31 @@ async fn pulsar_backup_has_its_messages_schema_and_subscription_positions() {
 
 #[test]
 fn stored_rules_hold_a_new_topic_and_a_daemon_reports_the_stored_skip() {
-    let regions = Regions::of("0.1.2/operated.tar.gz");
-    // Each command closes its ledger, and only closed ledgers are trimmed.
-    regions.stdout("publish --region west orders-eu");
-    regions.stdout("publish --region west orders-eu");
-    regions.stdout("topic retention --region west orders-eu --size 0 --yes");
-    regions.stdout("topic trim --region west orders-eu");
-    assert_eq!(regions.stdout("consume --region west orders-eu"), "x\ny\nx\ny\n");
-    assert_eq!(regions.stdout("consume --region west orders"), "one\ntwo\nthree\n");
+    for release in SINCE_0_1_2 {
+        let regions = Regions::of(&format!("{release}/operated.tar.gz"));
+        // Each command closes its ledger, and only closed ledgers are trimmed.
+        regions.stdout("publish --region west orders-eu");
+        regions.stdout("publish --region west orders-eu");
+        regions.stdout("topic retention --region west orders-eu --size 0 --yes");
+        regions.stdout("topic trim --region west orders-eu");
+        assert_eq!(regions.stdout("consume --region west orders-eu"), "x\ny\nx\ny\n");
+        assert_eq!(regions.stdout("consume --region west orders"), "one\ntwo\nthree\n");
 
-    let rule = "[remote.east]\nurl = 'east'\n[[rule]]\nmatch = 'orders'\nto = 'east'\n";
-    let config = format!("region = 'west'\n{HTTP}{rule}");
-    let daemon = Daemon::start(env!("CARGO_BIN_EXE_georepl"), regions.0.path(), &config);
-    until("the skipped entry", || {
-        let overview = daemon.http().send("GET /v1/overview").json();
-        (overview["dropped"][0]["entries"] == 1).then_some(())
-    });
+        let rule = "[remote.east]\nurl = 'east'\n[[rule]]\nmatch = 'orders'\nto = 'east'\n";
+        let config = format!("region = 'west'\n{HTTP}{rule}");
+        let daemon = Daemon::start(env!("CARGO_BIN_EXE_georepl"), regions.0.path(), &config);
+        until("the skipped entry", || {
+            let overview = daemon.http().send("GET /v1/overview").json();
+            (overview["dropped"][0]["entries"] == 1).then_some(())
+        });
+    }
 }
 
 #[test]
 fn linked_bookie_has_its_replicas() {
-    let regions = Regions::of("0.1.2/operated.tar.gz");
-    assert!(regions.0.path().join("west/links.owner").is_file());
-    regions.stdout("ledger check --region west 0");
+    for release in SINCE_0_1_2 {
+        let regions = Regions::of(&format!("{release}/operated.tar.gz"));
+        assert!(regions.0.path().join("west/links.owner").is_file());
+        regions.stdout("ledger check --region west 0");
+    }
 }

@@ -363,23 +363,32 @@ pub(crate) const fn place_of(pair: (u64, u64)) -> Place {
 mod tests {
     use super::*;
 
-    #[test]
-    fn notes_of_release_0_1_2_are_read_and_written_unchanged() {
+    fn notes_of(release: &str) -> BTreeMap<String, String> {
         let file =
-            concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/released/0.1.2/anchor.json");
+            format!("{}/tests/fixtures/released/{release}/anchor.json", env!("CARGO_MANIFEST_DIR"));
         let mut record: serde_json::Value = std::fs::read_to_string(file).unwrap().parse().unwrap();
-        let stored = serde_json::from_value(record["notes"].take()).unwrap();
-        let notes = Notes::parse(&stored);
+        serde_json::from_value(record["notes"].take()).unwrap()
+    }
+
+    #[test]
+    fn notes_of_release_0_1_2_are_read() {
+        let notes = Notes::parse(&notes_of("0.1.2"));
         assert_eq!((notes.skipped, notes.evicted), (2, 96));
         assert_eq!(notes.unsent, Some(place_of((14, 4))..place_of((14, 6))));
         assert_eq!(notes.unsynced, Some(place_of((14, 3))));
         assert_eq!(notes.subscriptions["billing"].through, Some(place_of((2, 2))));
         assert!(notes.is_stalled_by("remote-not-writable") && notes.paused_for().is_some());
-        let written = notes.changes_since(Notes::default()).into_iter();
-        assert_eq!(
-            BTreeMap::from_iter(written.map(|(key, text)| (key.to_owned(), text.unwrap()))),
-            stored
-        );
+    }
+
+    #[test]
+    fn notes_of_releases_are_written_unchanged() {
+        for stored in ["0.1.2", "0.1.3"].map(notes_of) {
+            let written = Notes::parse(&stored).changes_since(Notes::default()).into_iter();
+            assert_eq!(
+                BTreeMap::from_iter(written.map(|(key, text)| (key.to_owned(), text.unwrap()))),
+                stored
+            );
+        }
     }
 
     #[test]

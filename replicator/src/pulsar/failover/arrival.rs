@@ -117,6 +117,16 @@ mod tests {
     const STORED: &str = r#"{"format":1,"topic":"persistent://a/b/c","created_ms":7,"end":"3:9","subscriptions":{"earlier":"3:4","stayed":null},"copies_end":"8:9","moves":{"earlier":{"number":1,"is_early":true,"end":"3:4","backlog":2,"flow_ms":9}}}"#;
 
     #[test]
+    fn record_of_release_0_1_3_is_read_whole() {
+        let file = "/../tests/fixtures/released/0.1.3/cutover.json";
+        let stored = std::fs::read_to_string(env!("CARGO_MANIFEST_DIR").to_owned() + file).unwrap();
+        let arrival = &Arrival::all_in(&json!({"georepl.moved-from.west": stored}))["west"];
+        assert!(arrival.has_moved("billing"));
+        assert_eq!(arrival.moves["audit"].usage.backlog, 3);
+        assert_eq!(json!(arrival).to_string(), stored);
+    }
+
+    #[test]
     fn stored_record_hands_over_nothing_of_a_subscription_that_has_stayed() {
         let newer = STORED.replace(r#""format":1"#, r#""format":2"#);
         let all = Arrival::all_in(

@@ -187,12 +187,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn record_of_release_0_1_2_still_claims_its_values() {
-        let file = "/../tests/fixtures/released/0.1.2/provenance.json";
-        let stored = std::fs::read_to_string(env!("CARGO_MANIFEST_DIR").to_owned() + file).unwrap();
-        let state = State { own: [("k".into(), stored)].into(), ..State::default() };
-        let claims = json!(state.claims(&state.provenance("k")));
-        assert_eq!(claims["maxProducersPerTopic"]["copied"], digest(&json!(7)));
+    fn records_of_releases_still_claim_their_values() {
+        let fixtures = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/fixtures/released");
+        for release in ["0.1.2", "0.1.3"] {
+            let stored =
+                std::fs::read_to_string(format!("{fixtures}/{release}/provenance.json")).unwrap();
+            let state = State { own: [("k".into(), stored)].into(), ..State::default() };
+            let claims = json!(state.claims(&state.provenance("k")));
+            assert_eq!(claims["maxProducersPerTopic"]["copied"], digest(&json!(7)));
+        }
     }
 
     #[test]

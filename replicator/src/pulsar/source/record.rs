@@ -242,7 +242,7 @@ mod tests {
     #[test]
     fn records_of_releases_are_read_whole() {
         let fixtures = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/fixtures/released");
-        for (release, entries, notes) in [("0.1.1", 5, 2), ("0.1.2", 6, 21)] {
+        for (release, entries, notes) in [("0.1.1", 5, 2), ("0.1.2", 6, 21), ("0.1.3", 6, 21)] {
             let stored =
                 std::fs::read_to_string(format!("{fixtures}/{release}/anchor.json")).unwrap();
             let record = Record::decode(&stored).unwrap();

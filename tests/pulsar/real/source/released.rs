@@ -1,7 +1,7 @@
-//! Checks this build against the Pulsar fixtures of release 0.1.2.
+//! Checks this build against the Pulsar fixtures of the releases.
 
 use georepl_tests::compare::differences;
-use georepl_tests::released::{rows, unpack};
+use georepl_tests::released::{SINCE_0_1_2, rows, unpack};
 use serde_json::Value;
 
 use super::super::SHARED;
@@ -20,8 +20,12 @@ const VARYING: &[&str] = &[
 
 #[test]
 fn reports_of_a_migration_are_unchanged() {
+    SINCE_0_1_2.into_iter().for_each(replay_migration);
+}
+
+fn replay_migration(release: &str) {
     let route = Route::new(&SHARED);
-    for row in rows("0.1.2/migration.jsonl") {
+    for row in rows(&format!("{release}/migration.jsonl")) {
         let Some(command) = row["command"].as_str() else {
             SHARED.java(row["tool"].as_str().unwrap());
             continue;
@@ -66,4 +70,16 @@ fn backup_restores_policies_and_subscriptions_and_reports_its_killed_run() {
     route.arrive(&format!("persistent://{namespace}/complete"), 0..3);
     let output = restore("killed", 1).concat();
     assert!(output.contains("interrupted"), "{output}");
+}
+
+#[test]
+fn backup_restores_individual_acknowledgements() {
+    let route = Route::new(&SHARED);
+    let Route { shell, east, namespace, .. } = &route;
+    unpack("0.1.3/backup.tar.gz", shell.0.path());
+    let options =
+        format!("--to {east} --restore --policies --map public/released-0-1-3={namespace}");
+    shell.run(&format!("replicate --from backup {options} public/released-0-1-3/orders"), 0);
+    let topic = format!("persistent://{namespace}/orders");
+    assert_eq!(route.deliveries("east", &topic, "audit"), [1, 3, 5]);
 }
