@@ -62,9 +62,13 @@ impl Run<'_> {
                         .await?;
                 }
                 let copied = self.client.copy_schemas(&self.remote.topic_name(topic)).await;
-                let failure =
-                    copied.err().map(|it| format!("cannot copy the topic's schemas: {it}"));
-                return Ok((anchor, failure));
+                return match copied {
+                    Ok(()) => Ok((anchor, None)),
+                    Err(error) if error.is_transient() => Err(error.into()),
+                    Err(error) => {
+                        Ok((anchor, Some(format!("cannot copy the topic's schemas: {error}"))))
+                    }
+                };
             }
             if moved.0 != Some(it.place) {
                 moved = (Some(it.place), Instant::now());

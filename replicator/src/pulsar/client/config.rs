@@ -10,6 +10,9 @@ use super::error::PulsarError;
 use crate::endpoint::Secret;
 use crate::schema::SchemaSource;
 
+/// The kernel accepts a connection, however busy the broker is.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// The trade-off between order and throughput at a Pulsar remote.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Order {
@@ -42,8 +45,8 @@ pub struct PulsarConfig {
     pub order: Order,
     /// The source's schemas. Without them, a message that has a schema is not sent.
     pub schemas: Option<Arc<dyn SchemaSource>>,
-    /// The timeout for connecting and for each request. Keep it below the replicator's
-    /// `open_timeout`, so that errors name their cause. Default: 5 s.
+    /// The timeout for a login and for each request. Keep it below the replicator's
+    /// `open_timeout`, so that errors name their cause. Default: 30 s, as in Pulsar's clients.
     pub request_timeout: Duration,
     /// The silence after which the client sends a ping. It closes the connection after the same
     /// time again. Default: 30 s.
@@ -74,7 +77,7 @@ impl PulsarConfig {
             tls: None,
             order: Order::default(),
             schemas: None,
-            request_timeout: Duration::from_secs(5),
+            request_timeout: Duration::from_secs(30),
             keep_alive: Duration::from_secs(30),
             read_back_timeout: Duration::from_secs(15),
         }
@@ -110,7 +113,7 @@ impl PulsarConfig {
         }
     }
 
-    /// A stream to a broker or to the admin API. It has no timeout.
+    /// A stream to a broker or to the admin API. Its TLS handshake has no timeout.
     pub(crate) async fn dial(&self, address: &Address) -> Result<Box<dyn Stream>, PulsarError> {
         dial(address, self.tls.as_ref(), false).await
     }
@@ -132,7 +135,9 @@ pub(crate) async fn dial(
     tls: Option<&Tls>,
     trusts_system: bool,
 ) -> Result<Box<dyn Stream>, PulsarError> {
-    let stream = net::connect((&*address.host, address.port)).await;
+    let stream =
+        tokio::time::timeout(CONNECT_TIMEOUT, net::connect((&*address.host, address.port)));
+    let stream = stream.await.map_err(|_| silent(address, CONNECT_TIMEOUT))?;
     let stream = stream.map_err(|error| PulsarError::link(address, error))?;
     if !address.tls {
         return Ok(Box::new(stream));

@@ -1,3 +1,5 @@
+use std::net::SocketAddr;
+
 use futures::FutureExt;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -31,6 +33,10 @@ async fn admin_api(topic: (u16, Value), namespace: (u16, Value)) -> Settings {
             }
         }
     });
+    settings(address)
+}
+
+fn settings(address: SocketAddr) -> Settings {
     let mut config = PulsarConfig::new(format!("pulsar://{address}"));
     config.admin_url = Some(format!("http://{address}"));
     Settings::new(config, None).unwrap()
@@ -113,4 +119,25 @@ async fn recorded_stats_serve_only_the_first_request_of_a_reusing_step() {
         assert!(!reusing(is_reused()).await);
     })
     .await;
+}
+
+#[tokio::test]
+async fn slow_read_is_repeated_and_either_response_counts() {
+    let is_read = async |responding: usize| {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let config = settings(listener.local_addr().unwrap());
+        tokio::spawn(async move {
+            let mut streams = Vec::new();
+            for _ in 0..2 {
+                let mut stream = BufReader::new(listener.accept().await.unwrap().0);
+                while stream.read_line(&mut String::new()).await.unwrap() > 2 {}
+                streams.push(stream);
+            }
+            let response = b"HTTP/1.1 200 -\r\ncontent-length: 1\r\n\r\n7";
+            streams[responding].write_all(response).await.unwrap();
+            std::future::pending::<()>().await;
+        });
+        Admin::of(&config).get("namespaces/shop/eu/messageTTL").await == Ok(json!(7))
+    };
+    assert_eq!(tokio::join!(is_read(0), is_read(1)), (true, true));
 }

@@ -1,16 +1,18 @@
 //! Sends one admin request: it chooses a host, follows redirects and retries.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::{Either, select};
 use georepl_storage::Backoff;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, LOCATION};
 use hyper::{HeaderMap, Method, Request, Response, StatusCode};
 use parking_lot::Mutex;
 use serde_json::Value;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::error::{AdminError, Rejection};
 use super::paths::TRANSACTIONS;
@@ -21,6 +23,8 @@ use crate::pulsar::client::settings::Settings;
 
 const RETRY: Backoff =
     Backoff { first: Duration::from_millis(50), longest: Duration::from_millis(500) };
+/// A read is sent again after this fraction of the request timeout.
+const SECOND_READ_DIVISOR: u32 = 6;
 const REDIRECTS_MAX: usize = 8;
 /// Topic lists, internal stats and messages can be large.
 const BODY_BYTES_MAX: usize = 64 << 20;
@@ -112,11 +116,12 @@ impl<'a> Transport<'a> {
         body: &Value,
     ) -> Result<Reply, PulsarError> {
         let body = if body.is_null() { String::new() } else { body.to_string() };
-        let (start, mut delays) = (Instant::now(), RETRY.delays());
+        let (mut first_rejection, mut delays) = (None, RETRY.delays());
         loop {
-            let reply = self.try_hosts(&method, path, &body).await?;
+            let reply = self.contact(&method, path, &body).await?;
             let Some(rejection) = reply.rejection() else { return Ok(reply) };
             let retry_time = rejection.retry_time(&method, self.config.request_timeout);
+            let start = first_rejection.get_or_insert_with(Instant::now);
             match delays.next() {
                 Some(delay) if start.elapsed() < retry_time => {
                     tokio::time::sleep(delay.mul_f64(0.5 + fastrand::f64())).await;
@@ -126,41 +131,61 @@ impl<'a> Transport<'a> {
         }
     }
 
+    async fn contact(&self, method: &Method, path: &str, body: &str) -> Result<Reply, PulsarError> {
+        let (first_host, start) = (self.shared.first_host.load(Ordering::Relaxed), Instant::now());
+        if let Contact::Failed(error, until) = &*self.shared.contact.lock()
+            && start < *until
+        {
+            return Err(error.clone());
+        }
+        let reply = match *method {
+            Method::GET => self.read(first_host, path).await,
+            _ => self.try_hosts(first_host, method, path, body).await,
+        };
+        let mut contact = self.shared.contact.lock();
+        match (&reply, &*contact) {
+            (Ok(_), _) => *contact = Contact::Responded,
+            (Err(error @ PulsarError::Link { .. }), Contact::Untried | Contact::Failed(..)) => {
+                *contact = Contact::Failed(error.clone(), start + start.elapsed() * 2);
+            }
+            _ => {}
+        }
+        reply
+    }
+
+    /// Repeats a slow or broken read at the next host, and takes the first response. A busy broker
+    /// responds late, but one that has unloaded the topic may never respond.
+    async fn read(&self, first_host: usize, path: &str) -> Result<Reply, PulsarError> {
+        let attempt = |host| self.try_hosts(host, &Method::GET, path, "");
+        let mut first = pin!(attempt(first_host));
+        let second = || Box::pin(attempt(first_host + 1));
+        match timeout(self.config.request_timeout / SECOND_READ_DIVISOR, &mut first).await {
+            Ok(Err(PulsarError::Link { .. })) => second().await,
+            Ok(reply) => reply,
+            Err(_) => match select(first, second()).await {
+                Either::Left((Ok(reply), _)) | Either::Right((Ok(reply), _)) => Ok(reply),
+                Either::Left((Err(_), second)) => second.await,
+                Either::Right((Err(_), first)) => first.await,
+            },
+        }
+    }
+
     async fn try_hosts(
         &self,
+        first: usize,
         method: &Method,
         path: &str,
         body: &str,
     ) -> Result<Reply, PulsarError> {
-        let (first, start) = (self.shared.first_host.load(Ordering::Relaxed), Instant::now());
-        let rounds = match &*self.shared.contact.lock() {
-            Contact::Failed(error, until) if start < *until => return Err(error.clone()),
-            // A broker that has just started is slow to answer its first request.
-            Contact::Untried => 2,
-            _ => 1,
-        };
         let mut turn = first;
         loop {
-            let host = &self.hosts[turn % self.hosts.len()];
-            let reply = self.follow(host, method, path, body).await;
-            turn += 1;
-            if !matches!(reply, Err(PulsarError::Link { .. }))
-                || turn == first + rounds * self.hosts.len()
-            {
-                let mut contact = self.shared.contact.lock();
-                match (&reply, &*contact) {
-                    (Ok(_), _) => *contact = Contact::Responded,
-                    (
-                        Err(error @ PulsarError::Link { .. }),
-                        Contact::Untried | Contact::Failed(..),
-                    ) => {
-                        *contact = Contact::Failed(error.clone(), start + start.elapsed() * 2);
-                    }
-                    _ => {}
-                }
+            let reply = self.follow(&self.hosts[turn % self.hosts.len()], method, path, body).await;
+            let has_failed = matches!(reply, Err(PulsarError::Link { .. }));
+            turn += usize::from(has_failed);
+            self.shared.first_host.store(turn, Ordering::Relaxed);
+            if !has_failed || turn == first + self.hosts.len() {
                 return reply;
             }
-            self.shared.first_host.store(turn, Ordering::Relaxed);
         }
     }
 
