@@ -179,7 +179,7 @@ impl PulsarRemote {
         {
             threats.push(Threat::IdleExpiry);
         }
-        let bytes = stats.storage_bytes.unwrap_or(0);
+        let bytes = stats.storage_bytes;
         if stats.durable().next().is_none() && bytes > 0 {
             threats.extend(
                 unretained(bytes, policies.retention().await?.if_set()).map(Threat::Unretained),
@@ -268,18 +268,13 @@ fn threats_to_backlog(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
+    use crate::pulsar::client::admin::samples;
 
     #[test]
     fn only_a_limit_that_is_exceeded_and_may_drop_messages_is_a_failure() {
-        let backlog = json!({"backlogSize": 500, "earliestMsgPublishTimeInBacklog": 1_000});
-        let stats = TopicStats::parse(&json!({
-            "backlogQuotaLimitSize": 400,
-            "backlogQuotaLimitTime": -1,
-            "subscriptions": {"app": backlog},
-        }));
+        let mut stats = samples::stats_with_backlog("app");
+        (stats.quota_bytes, stats.quota_seconds) = (Some(400), Some(0));
         let quota = |limit, evicts| Some(Quota { limit: Some(limit), evicts });
         let size = |limit, evicts| Quotas { by_size: quota(limit, evicts), by_age: None };
         let by_age = Quotas { by_age: quota(50, true), ..size(600, true) };

@@ -51,7 +51,7 @@ const FOREVER: u64 = i64::MAX.cast_unsigned();
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Known {
     incarnation: u64,
-    /// 0 on brokers that do not report it.
+    /// 0 if it is unknown.
     created_ms: u64,
     /// It still had our producer at this time.
     active_ms: u64,
@@ -61,6 +61,12 @@ struct Known {
     is_pinned: bool,
     /// The shortest retention that a session has seen since it got its first copy.
     retention_ms: u64,
+}
+
+/// The remote topic as it is now.
+struct Current {
+    stats: TopicStats,
+    created_ms: u64,
 }
 
 /// How a topic has lost its copies.
@@ -193,7 +199,7 @@ impl PulsarRemote {
             Err(error) => return Ok(error.is(ServerError::TopicNotFound)),
         }
         let found = match self.has_admin() {
-            true => permitted(stats(&self.cluster, topic).await)?.flatten(),
+            true => permitted(current(&self.cluster, topic).await)?.flatten(),
             false => None,
         };
         Ok(found.is_none_or(|it| !(1..=unix_ms).contains(&it.created_ms)))
@@ -204,9 +210,11 @@ impl PulsarRemote {
     /// A topic's creation time in Unix milliseconds or 0, and its subscriptions that have a consumer.
     #[doc(hidden)]
     pub async fn usage(&self, topic: &str) -> Result<(u64, Vec<String>), PulsarError> {
-        let Some(stats) = stats(&self.cluster, topic).await? else { return Ok((0, Vec::new())) };
+        let Some(Current { stats, created_ms }) = current(&self.cluster, topic).await? else {
+            return Ok((0, Vec::new()));
+        };
         let consumed = stats.durable().filter(|(_, it)| !it.consumers.is_empty());
-        Ok((stats.created_ms, consumed.map(|(name, _)| name.clone()).collect()))
+        Ok((created_ms, consumed.map(|(name, _)| name.clone()).collect()))
     }
 }
 
@@ -331,7 +339,7 @@ impl Check<'_> {
 
     /// Whether the topic is certain to be the known one.
     async fn is_still(&self, known: Known) -> Result<bool, PulsarError> {
-        let found = permitted(stats(self.cluster, self.topic).await)?.flatten();
+        let found = permitted(current(self.cluster, self.topic).await)?.flatten();
         Ok(found.is_some_and(|it| it.created_ms == known.created_ms && it.created_ms > 0))
     }
 
@@ -360,17 +368,17 @@ impl Check<'_> {
         known: Known,
         last: Option<Position>,
     ) -> Result<Option<Lost>, PulsarError> {
-        let created_ms = match permitted(stats(self.cluster, self.topic).await)? {
+        let created_ms = match permitted(current(self.cluster, self.topic).await)? {
             // The topic was truncated.
-            Some(Some(stats))
+            Some(Some(Current { stats, created_ms }))
                 if stats.is_empty()
                     && let Some(last) = last.filter(|_| known.retention_ms > 0)
                     && self.would_retain((last, known.created_ms), known.retention_ms).await? =>
             {
-                let is_same = stats.created_ms == known.created_ms;
+                let is_same = created_ms == known.created_ms;
                 return Ok(Some(if is_same { Lost::Emptied } else { Lost::Replaced }));
             }
-            Some(stats) => stats.map(|it| it.created_ms),
+            Some(found) => found.map(|it| it.created_ms),
             None => {
                 let entrance = self.cluster.entrance(&self.cluster.service).await?;
                 let count = partitions(&entrance, root(self.topic)).await?;
@@ -471,20 +479,28 @@ async fn stats(cluster: &Cluster, topic: &str) -> Result<Option<TopicStats>, Adm
     found(cluster.limited_admin().stats(topic).await)
 }
 
+async fn current(cluster: &Cluster, topic: &str) -> Result<Option<Current>, AdminError> {
+    let Some(stats) = stats(cluster, topic).await? else { return Ok(None) };
+    let created_ms = found(cluster.limited_admin().created_ms(topic, stats.creation).await)?;
+    Ok(created_ms.map(|created_ms| Current { stats, created_ms }))
+}
+
 async fn identify(
     cluster: &Cluster,
     topic: &str,
     incarnation: u64,
     earlier: Option<Known>,
 ) -> Result<Option<Known>, AdminError> {
-    let Some(stats) = stats(cluster, topic).await? else { return Ok(None) };
+    let Some(Current { stats, created_ms }) = current(cluster, topic).await? else {
+        return Ok(None);
+    };
     let policies = cluster.limited_admin().policies(topic);
     let inactivity = policies.inactivity().await?.if_set();
     let retention = policies.retention().await?.if_set();
     let has_subscription = stats.durable().next().is_some();
     Ok(Some(Known {
         incarnation,
-        created_ms: stats.created_ms,
+        created_ms,
         active_ms: unix_time_ms(),
         lifetime_ms: lifetime_ms(inactivity, retention),
         is_pinned: has_subscription && inactivity.is_none_or(|it| !it.when_caught_up),

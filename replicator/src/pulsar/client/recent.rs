@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -35,5 +36,28 @@ impl<K: Ord, T: Clone> Recent<K, T> {
 impl<K, T> Default for Recent<K, T> {
     fn default() -> Self {
         Self(Mutex::default())
+    }
+}
+
+/// A fact that changes only when the brokers are reconfigured.
+pub(crate) struct Cached<T>(Slot<T>);
+
+impl<T: Clone> Cached<T> {
+    const LIFETIME: Duration = Duration::from_secs(60);
+
+    /// It does not keep a failure. Cancel-safe.
+    pub(crate) async fn get<E>(&self, request: impl Future<Output = Result<T, E>>) -> Result<T, E> {
+        let mut slot = self.0.lock().await;
+        if let Some((_, value)) = slot.as_ref().filter(|it| it.0.elapsed() < Self::LIFETIME) {
+            return Ok(value.clone());
+        }
+        let value = request.await?;
+        Ok(slot.insert((Instant::now(), value)).1.clone())
+    }
+}
+
+impl<T> Default for Cached<T> {
+    fn default() -> Self {
+        Self(Slot::default())
     }
 }

@@ -91,8 +91,9 @@ impl Arrival {
         properties.as_object().into_iter().flatten().filter_map(parse).collect()
     }
 
+    /// Release 0.1.3 stored 0 for a broker whose stats lack the time.
     pub(super) fn is_from(&self, topic: &str, created_ms: u64) -> bool {
-        self.topic == topic && self.created_ms == created_ms
+        self.topic == topic && [0, created_ms].contains(&self.created_ms)
     }
 
     pub(super) fn has_moved(&self, subscription: &str) -> bool {
@@ -137,6 +138,7 @@ mod tests {
             ["earlier", "stayed", "new"].map(|name| all["west"].handed_over(name).entries);
         assert_eq!(entries, [5, 0, 10]);
         assert!(!all["west"].is_from("persistent://a/b/c", 8));
+        assert!(Arrival::new("t", 0).is_from("t", 8));
         assert_eq!(serde_json::to_string(&all["west"]).unwrap(), STORED);
     }
 }

@@ -126,7 +126,12 @@ impl Backlog<'_> {
             return Ok(None);
         };
         let filters = source.admin().policies(&source.name).entry_filters().await?;
-        if stats.is_filtered || matches!(filters, Policy::Set(_)) {
+        let Some(filtered) = source.admin().filtered(&stats).await? else {
+            let cause = "does not report what entry filters do, and one could consume the messages that it \
+                         keeps from georepl; consume the backlog at the source, or use a superuser";
+            return Err(source.admin().lacks(cause).await.into());
+        };
+        if filtered.examined > 0 || matches!(filters, Policy::Set(_)) {
             let cause = "the source has an entry filter, which could consume the messages that it keeps from georepl";
             return Err(PulsarError::Unfit(cause.into()));
         }
@@ -364,7 +369,7 @@ async fn has_dispatched(topic: &Topic, name: &str, end: Place) -> Result<bool, P
             return Err(PulsarError::Server { code: ServerError::ConsumerBusy, message });
         }
         // The topic allows only shared subscriptions, and no consumer can have received more.
-        if stats.is_blocked {
+        if stats.is_blocked() {
             return Ok(true);
         }
     }

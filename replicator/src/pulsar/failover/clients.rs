@@ -21,11 +21,11 @@ pub struct Clients {
 }
 
 impl Clients {
-    pub(super) fn of(stats: &TopicStats) -> Self {
+    pub(super) fn of(stats: &TopicStats, transactions: u64) -> Self {
         let mut clients = Self {
             producers: applications(stats.producers.iter().filter(|it| !is_replicator(it, stats)))
                 .collect(),
-            transactions: stats.open_transactions,
+            transactions,
             inbound: stats.inbound.clone().into_iter().collect(),
             ..Self::default()
         };

@@ -18,8 +18,8 @@ use super::subscriptions::Positions;
 use super::topic::Topic;
 use crate::pulsar::PulsarError;
 use crate::pulsar::client::acked::Acked;
-use crate::pulsar::client::admin::InternalStats;
 use crate::pulsar::client::admin::readings::reusing;
+use crate::pulsar::client::admin::{AdminError, InternalStats};
 use crate::pulsar::client::ledgers::ORIGIN;
 use crate::pulsar::wire::ServerError;
 
@@ -35,7 +35,6 @@ pub(super) struct RemoteView {
     pub(super) sent_back: Option<Place>,
     /// The record of an earlier cut-over in the same direction.
     pub(super) arrival: Option<Arrival>,
-    shows_properties: bool,
 }
 
 impl RemoteView {
@@ -44,20 +43,25 @@ impl RemoteView {
         self.is_compacted && machine.acked().mark_delete.entries == 0
     }
 
-    pub(super) fn of(stats: &InternalStats, remote: &Topic, sender: &str) -> Self {
+    pub(super) async fn read(
+        remote: &Topic,
+        sender: &str,
+    ) -> Result<(Self, InternalStats), AdminError> {
+        let stats = remote.internal_stats().await?;
+        let arrival = remote.arrivals(&stats).await?.remove(sender);
         let anchor = format!("georepl.{sender}");
         let replicator = format!("{}.{sender}", remote.cluster.options.replicator_prefix);
         let back = stats
             .cursors
             .iter()
             .filter(|(name, _)| name.ends_with(&anchor) || **name == replicator);
-        Self {
+        let view = Self {
             end: stats.ledgers.end(),
             is_compacted: stats.is_compacted,
             sent_back: back.map(|(_, cursor)| cursor.acked.mark_delete).max(),
-            arrival: Arrival::all_in(&stats.properties).remove(sender),
-            shows_properties: stats.properties.is_object(),
-        }
+            arrival,
+        };
+        Ok((view, stats))
     }
 }
 
@@ -320,12 +324,7 @@ impl LastSync<'_> {
         }
         let numbers =
             self.machines.keys().map(|name| (name.clone(), moves.next_number(name))).collect();
-        Record {
-            stored: moves.stored(),
-            next,
-            numbers,
-            is_readable: self.view.is_none_or(|remote| remote.shows_properties),
-        }
+        Record { stored: moves.stored(), next, numbers }
     }
 }
 

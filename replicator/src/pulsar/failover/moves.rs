@@ -127,7 +127,7 @@ impl Inherited {
         let mut names = Vec::new();
         if let Some(forth) = read_arrival(&remote, sender).await?
             && forth.moves.values().any(|it| it.is_early)
-            && forth.is_from(&source.name, source.stats().await?.created_ms)
+            && forth.is_from(&source.name, source.created_ms().await?)
         {
             let back = read_arrival(&source, remote_name).await?;
             for (name, it) in forth.moves {
@@ -146,8 +146,8 @@ impl Inherited {
 }
 
 async fn read_arrival(topic: &Topic, from: &str) -> Result<Option<Arrival>, PulsarError> {
-    let stats = found(topic.internal_stats().await)?;
-    Ok(stats.and_then(|stats| Arrival::all_in(&stats.properties).remove(from)))
+    let Some(stats) = found(topic.internal_stats().await)? else { return Ok(None) };
+    Ok(topic.arrivals(&stats).await?.remove(from))
 }
 
 fn number_after(back: Option<&Arrival>, name: &str) -> u64 {
@@ -162,11 +162,6 @@ impl Record {
         usage: &BTreeMap<String, Usage>,
         is_early: bool,
     ) -> Result<(), PulsarError> {
-        if !self.is_readable {
-            return Err(PulsarError::Unfit(
-                "its brokers do not show a topic's properties in internalStats".into(),
-            ));
-        }
         let mut arrival = self.next.clone();
         for (name, &number) in &self.numbers {
             if let Some(&usage) = usage.get(name) {

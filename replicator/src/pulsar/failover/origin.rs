@@ -10,7 +10,7 @@ use crate::verify::{Provenance, Route};
 /// When a source topic was created, and where its retained entries start. The default is unknown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicStart {
-    /// In Unix milliseconds. Older brokers do not report it.
+    /// In Unix milliseconds. 0 is unknown, as in the records that 0.1.3 made of older brokers.
     pub(super) created_ms: u64,
     #[serde(default, with = "place_text", skip_serializing_if = "Option::is_none")]
     pub(super) retained_from: Option<Place>,
@@ -33,7 +33,11 @@ impl TopicStart {
     #[doc(hidden)]
     #[must_use]
     pub fn since(self, earlier: Self) -> Self {
-        if earlier.created_ms == self.created_ms { earlier } else { self }
+        let is_same = [0, self.created_ms].contains(&earlier.created_ms);
+        Self {
+            retained_from: if is_same { earlier.retained_from } else { self.retained_from },
+            ..self
+        }
     }
 
     /// For a remote topic that was created at this time. A newer one has no copies of an earlier topic.

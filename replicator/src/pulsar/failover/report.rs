@@ -99,8 +99,6 @@ pub(super) struct Record {
     pub(super) next: Arrival,
     /// The number that each subscription's move gets.
     pub(super) numbers: BTreeMap<String, u64>,
-    /// A sync would see it.
-    pub(super) is_readable: bool,
 }
 
 /// One subscription of a [`Settlement`]. The counts are entries.

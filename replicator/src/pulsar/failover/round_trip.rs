@@ -4,7 +4,6 @@ use std::fmt;
 
 use georepl_cursor::Place;
 
-use super::arrival::Arrival;
 use super::topic::Topic;
 use crate::pulsar::client::admin::{Quota, found, permitted};
 use crate::pulsar::{PulsarError, PulsarRemote, PulsarSource};
@@ -32,7 +31,7 @@ impl RoundTrip {
             return Ok(None);
         }
         let Some(stats) = found(here.internal_stats().await)? else { return Ok(None) };
-        if !Arrival::all_in(&stats.properties).contains_key(remote_name) {
+        if !here.arrivals(&stats).await?.contains_key(remote_name) {
             return Ok(None);
         }
         let has_anchor = stats.cursors.contains_key(&source.anchor_name(remote_name));
@@ -64,8 +63,8 @@ impl RoundTrip {
     /// Where the source's topic ended at an earlier cut-over in this direction.
     pub async fn earlier_end(&self) -> Result<Option<Place>, PulsarError> {
         let Some(stats) = permitted(self.remote.internal_stats().await)? else { return Ok(None) };
-        let created_ms = self.source.stats().await?.created_ms;
-        let arrival = Arrival::all_in(&stats.properties).remove(&self.sender);
+        let created_ms = self.source.created_ms().await?;
+        let arrival = self.remote.arrivals(&stats).await?.remove(&self.sender);
         Ok(arrival.filter(|it| it.is_from(&self.source.name, created_ms)).map(|it| it.end.place()))
     }
 }

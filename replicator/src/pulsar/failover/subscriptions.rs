@@ -12,7 +12,7 @@ use super::origin::TopicStart;
 use super::report::{Failover, Synced};
 use super::topic::Topic;
 use crate::pulsar::client::acked::Acked;
-use crate::pulsar::client::admin::{COMPACTION_CURSOR, InternalStats, TopicStats, found};
+use crate::pulsar::client::admin::{COMPACTION_CURSOR, Creation, InternalStats, TopicStats, found};
 use crate::pulsar::client::ledgers::{Ledgers, ORIGIN};
 use crate::pulsar::source::not_loaded;
 use crate::pulsar::{PulsarCursor, PulsarError, PulsarRemote, PulsarSource};
@@ -26,7 +26,7 @@ pub struct Subscriptions {
     replicators: String,
     /// A process that was killed can leave it without the record that marks an anchor.
     anchor: Option<String>,
-    created_ms: u64,
+    creation: Creation,
     shared: BTreeSet<String>,
     flows: BTreeMap<String, u64>,
 }
@@ -240,7 +240,7 @@ impl Subscriptions {
             is_wanted: BTreeMap::new(),
             replicators,
             anchor: None,
-            created_ms: 0,
+            creation: Creation::default(),
             flows: BTreeMap::new(),
             shared: BTreeSet::new(),
         }
@@ -265,7 +265,7 @@ impl Subscriptions {
     pub async fn clients(&mut self) -> Result<Option<Clients>, PulsarError> {
         let Some(stats) = found(self.topic.stats().await)? else { return Ok(None) };
         self.on_stats(&stats);
-        Ok(Some(Clients::of(&stats)))
+        Ok(Some(Clients::of(&stats, self.topic.open_transactions(&stats).await?)))
     }
 
     /// Whether an open transaction has acknowledged entries of a subscription.
@@ -316,7 +316,7 @@ impl Subscriptions {
         let subscriptions = stats.subscriptions.iter();
         self.is_wanted =
             subscriptions.map(|(name, it)| (name.clone(), is_carried(name, it))).collect();
-        self.created_ms = stats.created_ms;
+        self.creation = stats.creation;
         self.flows =
             stats.subscriptions.iter().map(|(name, it)| (name.clone(), it.flow_ms)).collect();
         let shared = stats.subscriptions.iter().filter(|(_, it)| it.is_shared);
@@ -346,8 +346,9 @@ impl Subscriptions {
             }
         }
         acked.retain(|name, _| self.is_wanted.get(name) == Some(&true));
-        let start =
-            TopicStart { created_ms: self.created_ms, retained_from: Some(ledgers.start()) };
+        let created_ms = self.topic.admin().created_ms(&self.topic.name, self.creation).await?;
+        self.creation = Creation::at(created_ms);
+        let start = TopicStart { created_ms, retained_from: Some(ledgers.start()) };
         let mut in_history = BTreeMap::new();
         for (name, cursor) in &acked {
             if is_compacted && cursor.mark_delete < ledgers.start() && !self.shared.contains(name) {
@@ -364,7 +365,7 @@ impl Subscriptions {
             shared: self.shared.clone(),
             flows: self.flows.clone(),
             added: stats.added,
-            arrivals: Arrival::all_in(&stats.properties),
+            arrivals: self.topic.arrivals(stats).await?,
             ..Positions::of(acked)
         })
     }

@@ -53,7 +53,7 @@ pub struct SubscriptionSync {
     hidden: Option<Position>,
     /// The remote's end when everything was first examined. All copies are before it.
     copied_end: Option<Place>,
-    /// When the remote's topic was created, in Unix milliseconds. 0 if the broker does not report it.
+    /// When the remote's topic was created, in Unix milliseconds.
     created_ms: Option<u64>,
     /// The remote's topic at the last refresh.
     latest: Option<RemoteView>,
@@ -156,15 +156,12 @@ impl SubscriptionSync {
     #[doc(hidden)]
     pub async fn clients(&mut self) -> Result<Clients, PulsarError> {
         let Some(stats) = found(self.remote.stats().await)? else { return Ok(Clients::default()) };
-        if self
-            .created_ms
-            .replace(stats.created_ms)
-            .is_some_and(|earlier| earlier != stats.created_ms)
-        {
+        let created_ms = self.remote.admin().created_ms(&self.remote.name, stats.creation).await?;
+        if self.created_ms.replace(created_ms).is_some_and(|earlier| earlier != created_ms) {
             self.machines.clear();
             self.found = Findings::new();
         }
-        Ok(Clients::of(&stats))
+        Ok(Clients::of(&stats, self.remote.open_transactions(&stats).await?))
     }
 
     /// Restarts the time that each of the remote's subscriptions has been idle, as a consumer would.
@@ -402,11 +399,12 @@ impl SubscriptionSync {
         synced: &BTreeMap<String, Synced>,
     ) -> Result<Ledgers, PulsarError> {
         Box::pin(self.remote.cluster.require_admin(&self.remote.name)).await?;
-        let stats = match pending.values().all(|state| state.attempts == 0) {
-            true => reusing(self.remote.internal_stats()).await?,
-            false => self.remote.internal_stats().await?,
+        let read = Box::pin(RemoteView::read(&self.remote, &self.sender));
+        let (view, stats) = match pending.values().all(|state| state.attempts == 0) {
+            true => reusing(read).await?,
+            false => read.await?,
         };
-        self.latest = Some(RemoteView::of(&stats, &self.remote, &self.sender));
+        self.latest = Some(view);
         let InternalStats { ledgers, mut cursors, horizon, .. } = stats;
         match &mut self.found.census {
             Some(census) if census.horizons == (positions.horizon, horizon) => {}
@@ -426,7 +424,7 @@ impl SubscriptionSync {
             }
         }
         if self.created_ms.is_none() && ledgers.last().is_some() {
-            self.created_ms = Some(self.remote.stats().await?.created_ms);
+            self.created_ms = Some(self.remote.created_ms().await?);
         }
         let mut scans = Scans {
             machines: &mut self.machines,

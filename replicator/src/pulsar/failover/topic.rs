@@ -1,6 +1,6 @@
 //! The requests that a subscription sync makes about one topic.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -11,6 +11,7 @@ use hyper::{Method, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
+use super::arrival::Arrival;
 use super::machine::Scanned;
 use super::origin::TopicStart;
 use crate::message::{Facts, Frame};
@@ -69,6 +70,22 @@ impl Topic {
 
     pub(super) async fn internal_stats(&self) -> Result<InternalStats, AdminError> {
         self.admin().internal_stats(&self.name).await
+    }
+
+    pub(super) async fn created_ms(&self) -> Result<u64, AdminError> {
+        self.admin().created_ms(&self.name, self.stats().await?.creation).await
+    }
+
+    pub(super) async fn open_transactions(&self, stats: &TopicStats) -> Result<u64, AdminError> {
+        self.admin().open_transactions(&self.name, stats).await
+    }
+
+    /// The cut-overs to this topic, by their source.
+    pub(super) async fn arrivals(
+        &self,
+        stats: &InternalStats,
+    ) -> Result<BTreeMap<String, Arrival>, AdminError> {
+        Ok(Arrival::all_in(&self.admin().properties(&self.name, stats).await?))
     }
 
     /// A partition that no client has used has none.
@@ -166,7 +183,7 @@ impl Topic {
         if next(from).is_none() {
             return Ok(None);
         }
-        if self.stats().await?.open_transactions == 0 {
+        if self.open_transactions(&self.stats().await?).await? == 0 {
             // A transaction may have been committed since the scan.
             let mut first = None;
             let visit = |entry: Scanned, _: &Facts<'_>| {

@@ -245,6 +245,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::pulsar::client::admin::samples;
 
     #[test]
     fn only_a_limit_that_treats_the_copies_worse_than_the_originals_does_harm() {
@@ -265,11 +266,9 @@ mod tests {
             (COMPACTION_CURSOR, age, quota(999), &live, "compact the topic"),
             (COMPACTION_CURSOR, "messageTTL", json!(1), &Exposure::Aged, "none"),
         ] {
-            let backlog = json!({"isDurable": true, "msgBacklog": 5, "backlogSize": 500, "earliestMsgPublishTimeInBacklog": 1_000});
-            let stats = json!({"backlogSize": 900, "subscriptions": {subscription: backlog}});
-            let found =
-                harm(&TopicStats::parse(&stats), (setting, &value), (exposure, true), 61_000)
-                    .unwrap_or_else(|| "none".into());
+            let stats = samples::stats_with_backlog(subscription);
+            let found = harm(&stats, (setting, &value), (exposure, true), 61_000)
+                .unwrap_or_else(|| "none".into());
             assert!(found.contains(expected), "{subscription} {setting} {value}: {found}");
         }
     }

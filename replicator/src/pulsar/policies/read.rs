@@ -96,14 +96,7 @@ impl Policies {
                     let Some(internals) = found(self.admin().internal_stats(topic).await)? else {
                         return Ok(None);
                     };
-                    // Older brokers leave them out.
-                    match &internals.properties {
-                        Value::Null => state.add_properties(
-                            &self.admin().get(&format!("{path}/properties")).await?,
-                            true,
-                        ),
-                        properties => state.add_properties(properties, true),
-                    }
+                    state.add_properties(&self.admin().properties(topic, &internals).await?, true);
                     if partition_of(topic).is_none() {
                         state.settings.clear();
                     }
@@ -114,7 +107,7 @@ impl Policies {
                         state.settings.insert(table::HISTORY.into(), true.into());
                     }
                     if internals.is_terminated
-                        && !internals.is_migrated()
+                        && !self.admin().is_migrated(topic, &internals).await?
                         && !state.own.contains_key(CUT_OVER)
                     {
                         state.settings.insert(TERMINATED.into(), true.into());

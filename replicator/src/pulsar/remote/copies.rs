@@ -68,7 +68,7 @@ impl PulsarRemote {
         // Reading needs no permission for the admin API.
         if permitted(reader.correct_end(topic).await)? == Some(true)
             && let Some(stats) = permitted(self.cluster.admin().stats(topic).await)?
-            && stats.open_transactions > 0
+            && self.cluster.admin().open_transactions(topic, &stats).await? > 0
         {
             return Err(PulsarError::Unfit(format!(
                 "an open transaction at the remote hides all entries of {topic}; run this again once it has ended"

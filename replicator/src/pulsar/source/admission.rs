@@ -57,6 +57,7 @@ impl PulsarSource {
     /// Fails if the remote has no anchor in the topic, and must not get one. It changes nothing.
     #[doc(hidden)]
     pub async fn admit(&self, topic: &str, remote: &str, begin: &Begin) -> Result<(), CursorError> {
+        self.admin().require_source().await?;
         let internals = match self.internals(topic).await {
             Ok(internals) => internals,
             Err(CursorError::NotFound(_)) => return self.refuse_redirect(topic).await,
@@ -68,7 +69,7 @@ impl PulsarSource {
         if internals.cursors.contains_key(&self.anchor_name(remote)) {
             return Ok(());
         }
-        if internals.is_migrated() {
+        if self.admin().is_migrated(topic, &internals).await? {
             self.refuse_migrated().await?;
             return Err(migrated(None));
         }

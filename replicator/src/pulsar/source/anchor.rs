@@ -140,7 +140,9 @@ impl Anchor {
             let (mut record, is_stamped) = match &found {
                 Some(parent) => {
                     let anchor = internals.cursor(&self.name)?;
-                    subscription.inherit(parent, &self.topic, &internals, anchor)
+                    subscription
+                        .inherit(&self.source, parent, &self.topic, &internals, anchor)
+                        .await?
                 }
                 None => (Record { expired, ..self.new_record(begin, &internals).await? }, true),
             };

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use super::PulsarSource;
 use super::error::CursorError;
 use super::machine::{Inspection, Machine};
-use crate::pulsar::client::admin::{AdminError, Reply, topic_resource};
+use crate::pulsar::client::admin::{AdminError, Filtered, Reply, topic_resource};
 use crate::pulsar::client::broker_text::Phrase;
 use crate::pulsar::client::ledgers::Ledgers;
 use crate::pulsar::read::subscription::READER;
@@ -24,6 +24,10 @@ const BATCH: usize = 16;
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// The machine asks several times about an undecided entry, and each inspection may time out.
 const UNDECIDED_INSPECTIONS: u8 = 2;
+
+/// It follows the release's name.
+pub(super) const UNSEEN_FILTERS: &str = "does not report whether an entry filter withholds compacted \
+    messages; if entryFilterNames is empty, add accept-filtered=true to the source's address";
 
 /// What is stored at a position.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -174,27 +178,28 @@ impl PulsarSource {
     /// An undecided entry counts as a message if an entry filter has withheld any, or if the broker
     /// has no transactions to abort. The requests also fail if the admin API is down.
     async fn undecided(&self, topic: &str) -> Result<Content, CursorError> {
-        let may_be_aborted = !self.filtering(topic, READER).await?.has_withheld
-            && self.cluster.admin().may_have_transactions(topic).await?;
+        let may_be_aborted =
+            self.filtering(topic, READER).await?.is_some_and(|it| !it.has_withheld())
+                && self.cluster.admin().may_have_transactions(topic).await?;
         Ok(if may_be_aborted { Content::Undecided } else { Content::Message })
     }
 
     /// What the entry filters have done for the subscriptions whose names contain `reader`.
+    /// `None` if that is unknown.
     pub(super) async fn filtering(
         &self,
         topic: &str,
         reader: &str,
-    ) -> Result<Filtering, CursorError> {
+    ) -> Result<Option<Filtered>, CursorError> {
         let mut readers = self.admin().stats(topic).await?.subscriptions;
         readers.retain(|name, _| name.contains(reader));
-        Ok(Filtering {
-            applies: readers.values().any(|it| it.is_filtered),
-            has_withheld: readers.values().any(|it| it.has_withheld),
-        })
+        let mut total = Filtered::default();
+        for stats in readers.values() {
+            let Some(filtered) = self.admin().filtered(stats).await? else { return Ok(None) };
+            total.examined += filtered.examined;
+            total.rejected += filtered.rejected;
+            total.rescheduled += filtered.rescheduled;
+        }
+        Ok(Some(total))
     }
-}
-
-pub(super) struct Filtering {
-    pub(super) applies: bool,
-    pub(super) has_withheld: bool,
 }

@@ -110,7 +110,9 @@ impl PulsarSource {
                         let is_stamped = cursor.stamp.is_some_and(|stamp| record.advance(stamp));
                         (record, is_stamped)
                     }
-                    Some(parent) => subscription.inherit(&parent, topic, &internals, cursor),
+                    Some(parent) => {
+                        subscription.inherit(self, &parent, topic, &internals, cursor).await?
+                    }
                     None => (Record::new(topic, internals.ledgers.start()), true),
                 };
                 if subscription.consumer.is_none() && !record.is_blocked() {

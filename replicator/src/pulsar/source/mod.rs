@@ -389,7 +389,8 @@ impl PulsarSource {
             return Frame::parse(entry).ok()?.timestamp_ms();
         }
         let stats = self.admin().backlog_stats(topic).await.ok()?;
-        stats.subscriptions.get(anchor)?.oldest_ms.filter(|_| stats.open_transactions > 0)
+        let open = self.admin().open_transactions(topic, &stats).await.ok()?;
+        stats.subscriptions.get(anchor)?.oldest_ms.filter(|_| open > 0)
     }
 
     /// The first deliverable entry after `place`.

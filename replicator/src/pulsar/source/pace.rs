@@ -84,9 +84,8 @@ impl Pace {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
+    use crate::pulsar::client::admin::samples;
 
     fn six_reviews(pace: &mut Pace, needs_survey: bool) -> [Review; 6] {
         std::array::from_fn(|_| {
@@ -115,12 +114,8 @@ mod tests {
     fn idle_topics_and_large_responses_are_surveyed_less_often() {
         let mut pace = Pace::default();
         let mut survey = |mark_delete: &str, response_bytes| {
-            let stats = json!({
-                "lastConfirmedEntry": "3:9",
-                "ledgers": [{ "ledgerId": 3, "entries": 0 }],
-                "cursors": { "app": { "markDeletePosition": mark_delete } },
-            });
-            let mut internals = InternalStats::parse(&stats).unwrap();
+            let stats = samples::internal_stats(mark_delete, "[]");
+            let mut internals: InternalStats = serde_json::from_value(stats).unwrap();
             internals.response_bytes = response_bytes;
             pace.note(&internals);
             pace.interval(Duration::from_secs(4)).as_secs_f64()

@@ -15,8 +15,8 @@ use super::record::{PROPERTY, Record, Stamp};
 use crate::message::{Frame, unix_time_ms};
 use crate::partition::root;
 use crate::pulsar::client::admin::{
-    Admin, AdminError, CursorStats, EffectivePolicies, InternalStats, Policy, Quota, permitted,
-    topic_resource,
+    Admin, AdminError, Creation, CursorStats, EffectivePolicies, InternalStats, Policy, Quota,
+    permitted, topic_resource,
 };
 use crate::pulsar::client::ledgers::{ORIGIN, place_after};
 use crate::pulsar::wire::MessageId;
@@ -37,8 +37,7 @@ pub(super) struct Cursor {
 pub(super) struct Subscription {
     record: Option<String>,
     pub(super) expired: u64,
-    /// When the topic was created, in Unix milliseconds. 0 on brokers that do not report it.
-    created_ms: u64,
+    creation: Creation,
     /// The address of the connected consumer.
     pub(super) consumer: Option<String>,
 }
@@ -65,16 +64,18 @@ impl InternalStats {
 impl Subscription {
     /// The record of a partition that has inherited its anchor from partition 0, and whether only
     /// expiry can have moved that anchor. It starts before every ledger, so the gap rules apply.
-    pub(super) fn inherit(
+    pub(super) async fn inherit(
         &self,
+        source: &PulsarSource,
         parent: &Record,
         topic: &str,
         internals: &InternalStats,
         anchor: Cursor,
-    ) -> (Record, bool) {
+    ) -> Result<(Record, bool), CursorError> {
+        let created_ms = source.admin().created_ms(topic, self.creation).await?;
         let mut record = Record {
             history_end: internals.is_compacted.then(|| internals.ledgers.start()),
-            caught_up_ms: parent.caught_up_ms.max(self.created_ms),
+            caught_up_ms: parent.caught_up_ms.max(created_ms),
             ttl: parent.ttl,
             ..Record::new(topic, ORIGIN)
         };
@@ -85,7 +86,7 @@ impl Subscription {
                 name.strip_suffix(theirs).map_or_else(|| name.clone(), |it| format!("{it}{ours}"));
             record.progress.others.insert(name, *value);
         }
-        (record, anchor.mark_delete.entries == 0)
+        Ok((record, anchor.mark_delete.entries == 0))
     }
 
     /// The stored record. It may be that of another partition.
@@ -117,7 +118,7 @@ impl PulsarSource {
             let subscription = Subscription {
                 record: it.properties.remove(PROPERTY),
                 expired: it.expired,
-                created_ms: stats.created_ms,
+                creation: stats.creation,
                 consumer: it.consumers.first().map(|consumer| consumer.address.clone()),
             };
             subscriptions.insert(name, subscription);

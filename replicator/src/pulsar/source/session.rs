@@ -15,7 +15,7 @@ use super::anchor::{Anchor, Loaded, closed, start_at};
 use super::bookies::{BookieReader, READ_PATH};
 use super::compacted::without_compacted_out;
 use super::error::CursorError;
-use super::holes::{Content, Filtering, Holes};
+use super::holes::{Content, Holes, UNSEEN_FILTERS};
 use super::machine::{Gap, GapKind, Inspection, Machine, Question, Step};
 use super::pace::{Pace, Review};
 use super::prefetch::Prefetch;
@@ -481,10 +481,11 @@ impl Session {
             return Ok(());
         };
         let Anchor { source, topic, .. } = &self.anchor;
-        let Filtering { applies, has_withheld } =
-            Box::pin(source.filtering(topic, &reader.name)).await?;
-        reader.may_be_filtered = applies;
-        if has_withheld { Err(filtered("compacted messages")) } else { Ok(()) }
+        let Some(counts) = Box::pin(source.filtering(topic, &reader.name)).await? else {
+            return Err(source.admin().lacks(UNSEEN_FILTERS).await.into());
+        };
+        reader.may_be_filtered = counts.examined > 0;
+        if counts.has_withheld() { Err(filtered("compacted messages")) } else { Ok(()) }
     }
 
     /// `None` unless the anchor watches for a restore.

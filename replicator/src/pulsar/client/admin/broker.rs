@@ -1,7 +1,6 @@
 //! The brokers' settings. Only a superuser may read them.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use hyper::Method;
 use serde_json::{Value, json};
@@ -12,16 +11,12 @@ use super::error::{AdminError, permitted};
 use super::policy_values::QUOTAS;
 use super::topics::SHARED_TIME;
 use super::transport::Transport;
-use crate::pulsar::client::recent::Recent;
+use crate::pulsar::client::recent::{Cached, Recent};
 
 const PATH: &str = "brokers/configuration/runtime";
-const LIFETIME: Duration = Duration::from_secs(60);
 
 /// It is empty for a role that may not read it.
 pub(crate) struct BrokerSettings(pub(crate) Value);
-
-/// The last settings, and when they were read.
-type LastSettings = tokio::sync::Mutex<Option<(Instant, Arc<BrokerSettings>)>>;
 
 /// By broker.
 #[derive(Default)]
@@ -34,6 +29,11 @@ impl BrokerSettings {
 
     pub(crate) fn number(&self, key: &str) -> Option<i64> {
         self.0[key].as_i64().or_else(|| self.text(key)?.parse().ok())
+    }
+
+    /// The items, with commas between them.
+    pub(crate) fn list(&self, key: &str) -> Option<&str> {
+        Some(self.text(key)?.trim_matches(['[', ']']))
     }
 
     /// A default in the form of its policy.
@@ -81,18 +81,12 @@ impl BrokerSettings {
 
 impl Admin<'_> {
     pub(crate) async fn broker_settings(self) -> Result<Arc<BrokerSettings>, AdminError> {
-        let cache = self.config.cache::<LastSettings>();
-        let mut last = cache.lock().await;
-        if let Some((time, settings)) = &*last
-            && time.elapsed() < LIFETIME
-        {
-            return Ok(settings.clone());
-        }
-        // All callers wait for this request, so it must not wait for one caller's limit.
-        let response = Admin::of(self.config).get(PATH).await;
-        let settings = Arc::new(BrokerSettings(permitted(response)?.unwrap_or_default()));
-        *last = Some((Instant::now(), settings.clone()));
-        Ok(settings)
+        let read = async {
+            // All callers wait for this request, so it must not wait for one caller's limit.
+            let response = Admin::of(self.config).get(PATH).await;
+            Ok(Arc::new(BrokerSettings(permitted(response)?.unwrap_or_default())))
+        };
+        self.config.cache::<Cached<Arc<BrokerSettings>>>().get(read).await
     }
 
     /// Null if the role may not read it, or if georepl does not know its setting.
@@ -112,13 +106,14 @@ impl Admin<'_> {
             Some(address) => Transport::to_broker(self.config, address),
             None => Transport::to(self.config)?,
         };
+        let Some(name) = stats.owner else { return read_payload_processors(&owner).await };
         let read = |_| Box::pin(read_payload_processors(&owner));
-        self.config.cache::<PayloadProcessors>().0.get(stats.owner, since, read).await
+        self.config.cache::<PayloadProcessors>().0.get(name, since, read).await
     }
 }
 
 async fn read_payload_processors(broker: &Transport<'_>) -> Result<Option<bool>, AdminError> {
     let reply = broker.send(Method::GET, PATH, &Value::Null).await?;
     let settings = BrokerSettings(permitted(reply.ok())?.unwrap_or_default());
-    Ok(settings.text("brokerEntryPayloadProcessors").map(|list| !matches!(list, "" | "[]")))
+    Ok(settings.list("brokerEntryPayloadProcessors").map(|list| !list.is_empty()))
 }

@@ -24,8 +24,8 @@ pub(crate) enum AdminError {
     #[error("{0}")]
     Rejected(Rejection),
     /// A broker returns such stats while it loads a topic.
-    #[error("{topic} has incomplete internal stats")]
-    Incomplete { topic: String },
+    #[error("{topic} has incomplete internal stats: {cause}")]
+    Incomplete { topic: String, cause: String },
 }
 
 /// A response whose status is no success.

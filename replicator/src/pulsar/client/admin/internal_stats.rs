@@ -6,14 +6,18 @@ use std::ops::Range;
 use georepl_cursor::{Place, Position};
 use georepl_storage::LedgerId;
 use percent_encoding::percent_decode_str;
+use serde::de::Error;
+use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
-use super::stats::{count, entries};
+use super::stats::count;
 use crate::pulsar::client::acked::Acked;
 use crate::pulsar::client::ledgers::{Ledgers, ORIGIN, parse_place};
 
 pub(crate) const COMPACTION_CURSOR: &str = "__compaction";
 
+#[derive(Deserialize)]
+#[serde(from = "Listed")]
 pub(crate) struct InternalStats {
     pub(crate) ledgers: Ledgers,
     /// False for a terminated topic without entries.
@@ -32,8 +36,8 @@ pub(crate) struct InternalStats {
     pub(crate) compacted: u64,
     /// The compacted ledger stands for the entries before this place.
     pub(crate) horizon: Place,
-    /// The topic's properties. Older brokers leave them out.
-    pub(crate) properties: Value,
+    /// Only recent patch releases have them. See [`Admin::properties`](super::Admin::properties).
+    pub(super) properties: Option<Value>,
     /// The size of the response, which other subscriptions' acknowledgements can inflate.
     pub(crate) response_bytes: usize,
 }
@@ -54,16 +58,63 @@ pub(crate) struct CursorStats {
     pub(crate) properties: BTreeMap<String, u64>,
 }
 
-impl InternalStats {
-    pub(crate) fn parse(stats: &Value) -> Option<Self> {
-        let confirmed = place(&stats["lastConfirmedEntry"])?;
+/// The response. A field that a supported release lacks is an `Option`.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Listed {
+    #[serde(deserialize_with = "place")]
+    last_confirmed_entry: Place,
+    ledgers: Vec<ListedLedger>,
+    compacted_ledger: CompactedLedger,
+    cursors: BTreeMap<String, ListedCursor>,
+    #[serde(deserialize_with = "count")]
+    total_size: u64,
+    entries_added_counter: u64,
+    state: String,
+    properties: Option<Value>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct ListedLedger {
+    ledger_id: u64,
+    entries: u64,
+    #[serde(deserialize_with = "count")]
+    size: u64,
+    offloaded: bool,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct CompactedLedger {
+    /// -1 if there is none.
+    ledger_id: i64,
+    #[serde(deserialize_with = "count")]
+    entries: u64,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct ListedCursor {
+    #[serde(deserialize_with = "place")]
+    mark_delete_position: Place,
+    #[serde(deserialize_with = "place")]
+    read_position: Place,
+    #[serde(deserialize_with = "ranges")]
+    individually_deleted_messages: Vec<Range<Place>>,
+    /// A broker leaves out a map that is null.
+    #[serde(default)]
+    properties: BTreeMap<String, i64>,
+}
+
+impl From<Listed> for InternalStats {
+    fn from(stats: Listed) -> Self {
+        let confirmed = stats.last_confirmed_entry;
         let (mut ends, mut closed) = (Vec::new(), Vec::new());
-        for ledger in stats["ledgers"].as_array()? {
-            let (id, entries) = (ledger["ledgerId"].as_u64()?, ledger["entries"].as_u64()?);
-            let end = Place { ledger: LedgerId(id), entries };
-            let (bytes, is_offloaded) = (ledger["size"].as_u64(), ledger["offloaded"] == true);
-            if let Some(bytes) = bytes.filter(|bytes| *bytes > 0 && entries > 0) {
-                closed.push(ClosedLedger { end, bytes, is_offloaded });
+        for ListedLedger { ledger_id, entries, size, offloaded } in stats.ledgers {
+            let end = Place { ledger: LedgerId(ledger_id), entries };
+            if size > 0 && entries > 0 {
+                closed.push(ClosedLedger { end, bytes: size, is_offloaded: offloaded });
             }
             // An open ledger is listed with no entries.
             ends.push(if end.ledger == confirmed.ledger { end.max(confirmed) } else { end });
@@ -75,35 +126,28 @@ impl InternalStats {
         if ends.last().is_none_or(|end| *end < confirmed) {
             ends.push(confirmed);
         }
-        let cursors = stats["cursors"]
-            .as_object()?
-            .iter()
-            .filter_map(|(name, cursor)| Some((cursor_name(name), CursorStats::parse(cursor)?)));
-        let compacted = count(&stats["compactedLedger"]["entries"]);
-        let has_compacted_ledger = stats["compactedLedger"]["ledgerId"].is_u64();
-        let compactor = place(&stats["cursors"][COMPACTION_CURSOR]["markDeletePosition"]);
-        Some(Self {
+        let compacted = stats.compacted_ledger;
+        let compactor = stats.cursors.get(COMPACTION_CURSOR).map(|it| it.mark_delete_position);
+        let cursors = stats.cursors.into_iter().map(|(name, it)| (cursor_name(&name), it.into()));
+        Self {
             ledgers: Ledgers::new(ends),
             has_ledger,
             closed,
             confirmed,
             cursors: cursors.collect(),
-            bytes: count(&stats["totalSize"]),
-            added: stats["entriesAddedCounter"].as_u64().unwrap_or(0),
-            is_terminated: stats["state"] == "Terminated",
-            is_compacted: compacted > 0,
-            compacted,
-            horizon: compactor.filter(|_| has_compacted_ledger).unwrap_or(ORIGIN),
-            properties: stats["properties"].clone(),
+            bytes: stats.total_size,
+            added: stats.entries_added_counter,
+            is_terminated: stats.state == "Terminated",
+            is_compacted: compacted.entries > 0,
+            compacted: compacted.entries,
+            horizon: compactor.filter(|_| compacted.ledger_id >= 0).unwrap_or(ORIGIN),
+            properties: stats.properties,
             response_bytes: 0,
-        })
+        }
     }
+}
 
-    /// Whether a blue-green migration has terminated the topic.
-    pub(crate) fn is_migrated(&self) -> bool {
-        self.properties["migrated"] == "true"
-    }
-
+impl InternalStats {
     /// An estimate from the average size of each ledger's entries.
     pub(crate) fn bytes_after(&self, place: Place) -> u64 {
         let closed_bytes: u64 = self.closed.iter().map(|ledger| ledger.bytes).sum();
@@ -121,19 +165,27 @@ impl InternalStats {
     }
 }
 
-impl CursorStats {
-    fn parse(cursor: &Value) -> Option<Self> {
-        // Pulsar prints the individual acknowledgements as `[(3:1..3:5],(4:-1..4:2]]`.
-        let ranges = cursor["individuallyDeletedMessages"].as_str().unwrap_or_default();
-        let ranges = ranges.split(']').filter_map(parse_range).collect();
-        let properties = entries(&cursor["properties"])
-            .filter_map(|(key, value)| Some((key.clone(), value.as_u64()?)));
-        Some(Self {
-            acked: Acked::new(place(&cursor["markDeletePosition"])?, ranges),
-            read_position: place(&cursor["readPosition"]).and_then(Place::entry_before),
+impl From<ListedCursor> for CursorStats {
+    fn from(cursor: ListedCursor) -> Self {
+        let properties = cursor
+            .properties
+            .into_iter()
+            .filter_map(|(key, value)| Some((key, value.try_into().ok()?)));
+        Self {
+            acked: Acked::new(cursor.mark_delete_position, cursor.individually_deleted_messages),
+            read_position: cursor.read_position.entry_before(),
             properties: properties.collect(),
-        })
+        }
     }
+}
+
+/// Pulsar prints the individual acknowledgements as `[(3:1..3:5],(4:-1..4:2]]`.
+fn ranges<'de, D: Deserializer<'de>>(field: D) -> Result<Vec<Range<Place>>, D::Error> {
+    let text = String::deserialize(field)?;
+    let ranges = text.split(']').filter(|it| it.contains(':')).map(parse_range);
+    ranges
+        .collect::<Option<_>>()
+        .ok_or_else(|| Error::custom("invalid individuallyDeletedMessages"))
 }
 
 fn parse_range(text: &str) -> Option<Range<Place>> {
@@ -141,8 +193,8 @@ fn parse_range(text: &str) -> Option<Range<Place>> {
     Some(parse_place(start)?..parse_place(end)?)
 }
 
-fn place(position: &Value) -> Option<Place> {
-    parse_place(position.as_str()?)
+fn place<'de, D: Deserializer<'de>>(field: D) -> Result<Place, D::Error> {
+    parse_place(&String::deserialize(field)?).ok_or_else(|| Error::custom("invalid position"))
 }
 
 /// A broker encodes a subscription's name like a form value.

@@ -3,17 +3,21 @@
 //! The copying of policies reads raw JSON, because it must pass on what it does not know.
 
 mod broker;
+mod capabilities;
 mod error;
 mod internal_stats;
 mod paths;
 mod policies;
 mod policy_values;
 pub mod readings;
+#[cfg(test)]
+pub(crate) mod samples;
 mod scalable;
 mod stats;
 #[cfg(test)]
 mod tests;
 mod topics;
+mod transactions;
 mod transport;
 
 use futures::future::BoxFuture;
@@ -30,7 +34,7 @@ pub(crate) use self::internal_stats::{
 pub(crate) use self::paths::{escaped, namespace_path, topic_path, topic_resource};
 pub(crate) use self::policies::{EffectivePolicies, Policy};
 pub(crate) use self::policy_values::{DispatchRate, Inactivity, QUOTAS, Quota, Quotas, Retention};
-pub(crate) use self::stats::{Client, SubscriptionStats, TopicStats};
+pub(crate) use self::stats::{Client, Creation, Filtered, SubscriptionStats, TopicStats};
 pub(crate) use self::transport::Reply;
 use self::transport::Transport;
 use super::settings::Settings;

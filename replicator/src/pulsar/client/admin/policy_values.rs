@@ -2,8 +2,6 @@
 
 use serde_json::Value;
 
-use super::stats::{count, positive};
-
 pub(crate) const QUOTAS: &str = "backlogQuotaMap";
 
 /// A negative limit is none.
@@ -47,7 +45,7 @@ pub(crate) struct DispatchRate {
 impl Retention {
     pub(super) fn parse(policy: &Value) -> Option<Self> {
         let minutes = policy["retentionTimeInMinutes"].as_i64()?;
-        Some(Self { minutes, megabytes: policy["retentionSizeInMB"].as_i64().unwrap_or(0) })
+        Some(Self { minutes, megabytes: policy["retentionSizeInMB"].as_i64()? })
     }
 
     pub(crate) fn is_filled_by(self, bytes: u64) -> bool {
@@ -92,7 +90,7 @@ impl Inactivity {
     pub(super) fn parse(policy: &Value) -> Option<Self> {
         Some(Self {
             deletes: policy["deleteWhileInactive"].as_bool()?,
-            after_seconds: count(&policy["maxInactiveDurationSeconds"]),
+            after_seconds: policy["maxInactiveDurationSeconds"].as_i64()?.max(0).cast_unsigned(),
             when_caught_up: policy["inactiveTopicDeleteMode"]
                 == "delete_when_subscriptions_caught_up",
         })
@@ -105,6 +103,11 @@ impl DispatchRate {
             Some(limit) => (limit, "messages"),
             None => (positive(&policy["dispatchThrottlingRateInByte"])?, "bytes"),
         };
-        Some(Self { limit, unit, period_seconds: count(&policy["ratePeriodInSecond"]) })
+        Some(Self { limit, unit, period_seconds: policy["ratePeriodInSecond"].as_u64()? })
     }
+}
+
+/// `None` for 0 and -1, which turn a limit off.
+pub(super) fn positive(value: &Value) -> Option<u64> {
+    value.as_u64().filter(|number| *number > 0)
 }

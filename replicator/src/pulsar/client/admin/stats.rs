@@ -1,89 +1,121 @@
 //! A topic's `stats`: its clients, subscriptions and backlogs.
+//!
+//! A field that a supported release lacks is an `Option`, which [`capabilities`](super::capabilities)
+//! resolves. A response without any other field is an error.
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
+use serde::{Deserialize, Deserializer};
 
 use crate::pulsar::client::address::Address;
 use crate::pulsar::client::error::one_line;
 
+#[derive(Deserialize)]
 pub(crate) struct TopicStats {
-    /// In Unix milliseconds. 0 on brokers that do not report it.
-    pub(crate) created_ms: u64,
-    pub(crate) storage_bytes: Option<u64>,
+    #[serde(rename = "topicCreationTimeStamp", default)]
+    pub(crate) creation: Creation,
+    #[serde(rename = "storageSize", deserialize_with = "count")]
+    pub(crate) storage_bytes: u64,
     /// It includes the backlog of the broker's own cursors.
+    #[serde(rename = "backlogSize", deserialize_with = "count")]
     pub(crate) backlog_bytes: u64,
     /// The limits of the backlog quotas, or 0 without one. Any consumer may read them, but not
-    /// what happens at them. Older brokers do not report them.
+    /// what happens at them. Pulsar 2 does not report them.
+    #[serde(rename = "backlogQuotaLimitSize", default, deserialize_with = "optional_count")]
     pub(crate) quota_bytes: Option<u64>,
+    #[serde(rename = "backlogQuotaLimitTime", default, deserialize_with = "optional_count")]
     pub(crate) quota_seconds: Option<u64>,
-    /// Those that have published to the topic.
-    pub(crate) open_transactions: u64,
+    #[serde(rename = "ongoingTxnCount")]
+    pub(super) open_transactions: Option<u64>,
+    #[serde(rename = "publishers")]
     pub(crate) producers: Vec<Client>,
     /// The address of each cluster's replicator that is connected.
+    #[serde(rename = "replication", deserialize_with = "inbound")]
     pub(crate) inbound: BTreeMap<String, String>,
     pub(crate) subscriptions: BTreeMap<String, SubscriptionStats>,
-    pub(super) owner: String,
+    #[serde(rename = "ownerBroker")]
+    pub(super) owner: Option<String>,
     /// The owner's admin API, if another broker has redirected the request.
+    #[serde(skip)]
     pub(super) owner_address: Option<Address>,
 }
 
+/// A topic's creation time, as far as it is known. [`Admin::created_ms`](super::Admin::created_ms) completes it.
+#[derive(Clone, Copy, Default, Deserialize)]
+pub(crate) struct Creation(pub(super) Option<u64>);
+
+#[derive(Deserialize)]
 pub(crate) struct SubscriptionStats {
+    #[serde(rename = "durable")]
     pub(crate) is_durable: bool,
     /// Its last consumer was Shared or Key_Shared. An unload resets this.
+    #[serde(rename = "type", deserialize_with = "is_shared")]
     pub(crate) is_shared: bool,
+    #[serde(rename = "msgBacklog", deserialize_with = "is_not_zero")]
     pub(crate) has_backlog: bool,
+    /// Only [`backlog_stats`](super::Admin::backlog_stats) has this and `oldest_ms`.
+    #[serde(rename = "backlogSize", deserialize_with = "count")]
     pub(crate) backlog_bytes: u64,
     /// The publish time of the backlog's first entry, in Unix milliseconds.
+    #[serde(rename = "earliestMsgPublishTimeInBacklog", deserialize_with = "time")]
     pub(crate) oldest_ms: Option<u64>,
     /// The messages that have expired since the broker loaded the topic.
+    #[serde(rename = "totalMsgExpired", deserialize_with = "count")]
     pub(crate) expired: u64,
-    /// It has reached its own limit of unacknowledged messages, or its first consumer's.
-    pub(crate) is_blocked: bool,
-    /// An entry filter has examined messages for it.
-    pub(crate) is_filtered: bool,
+    #[serde(rename = "blockedSubscriptionOnUnackedMsgs")]
+    is_at_limit: bool,
     /// When a consumer last asked for messages, in Unix milliseconds. An unload resets it to 0.
+    #[serde(rename = "lastConsumedFlowTimestamp")]
     pub(crate) flow_ms: u64,
-    /// An entry filter has rejected or rescheduled some.
-    pub(crate) has_withheld: bool,
+    #[serde(flatten)]
+    pub(super) filtered: Option<Filtered>,
     pub(crate) consumers: Vec<Client>,
+    /// A broker leaves out a map that is null.
+    #[serde(rename = "subscriptionProperties", default)]
     pub(crate) properties: BTreeMap<String, String>,
 }
 
+/// What entry filters have done with a subscription's messages.
+#[derive(Clone, Copy, Default, Deserialize)]
+pub(crate) struct Filtered {
+    #[serde(rename = "filterProcessedMsgCount")]
+    pub(crate) examined: u64,
+    #[serde(rename = "filterRejectedMsgCount")]
+    pub(crate) rejected: u64,
+    #[serde(rename = "filterRescheduledMsgCount")]
+    pub(crate) rescheduled: u64,
+}
+
 /// A producer or a consumer.
+#[derive(Deserialize)]
+#[serde(from = "ListedClient")]
 pub(crate) struct Client {
     pub(crate) name: String,
     pub(crate) address: String,
     pub(crate) is_georepl: bool,
+    is_at_limit: bool,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct ListedClient {
+    #[serde(alias = "producerName", alias = "consumerName")]
+    name: Option<String>,
+    address: Option<String>,
+    client_version: Option<String>,
+    /// A producer lacks it.
+    blocked_consumer_on_unacked_msgs: Option<bool>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Replicator {
+    inbound_connection: Option<String>,
 }
 
 impl TopicStats {
-    pub(crate) fn parse(stats: &Value) -> Self {
-        let mut inbound = BTreeMap::new();
-        for (cluster, replicator) in entries(&stats["replication"]) {
-            if replicator["inboundConnection"].is_string() {
-                inbound.insert(one_line(cluster), address(&replicator["inboundConnection"]));
-            }
-        }
-        let subscriptions = entries(&stats["subscriptions"])
-            .map(|(name, stats)| (name.clone(), SubscriptionStats::parse(stats)));
-        Self {
-            created_ms: count(&stats["topicCreationTimeStamp"]),
-            storage_bytes: stats["storageSize"].as_u64(),
-            backlog_bytes: count(&stats["backlogSize"]),
-            quota_bytes: stats.get("backlogQuotaLimitSize").map(count),
-            quota_seconds: stats.get("backlogQuotaLimitTime").map(count),
-            open_transactions: count(&stats["ongoingTxnCount"]),
-            producers: clients(&stats["publishers"], "producerName"),
-            inbound,
-            subscriptions: subscriptions.collect(),
-            owner: text(&stats["ownerBroker"]),
-            owner_address: None,
-        }
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.storage_bytes == Some(0)
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.storage_bytes == 0
     }
 
     pub(crate) fn durable(&self) -> impl Iterator<Item = (&String, &SubscriptionStats)> {
@@ -91,56 +123,64 @@ impl TopicStats {
     }
 }
 
+impl Creation {
+    pub(crate) const fn at(unix_ms: u64) -> Self {
+        Self(Some(unix_ms))
+    }
+}
+
 impl SubscriptionStats {
-    fn parse(stats: &Value) -> Self {
-        let properties = entries(&stats["subscriptionProperties"])
-            .filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned())));
+    /// Whether it has reached its own limit of unacknowledged messages, or its first consumer's.
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.is_at_limit || self.consumers.first().is_some_and(|it| it.is_at_limit)
+    }
+}
+
+impl Filtered {
+    pub(crate) const fn has_withheld(self) -> bool {
+        self.rejected > 0 || self.rescheduled > 0
+    }
+}
+
+impl From<ListedClient> for Client {
+    fn from(listed: ListedClient) -> Self {
         Self {
-            is_durable: stats["isDurable"] == true || stats["durable"] == true,
-            is_shared: stats["type"] == "Shared" || stats["type"] == "Key_Shared",
-            has_backlog: stats["msgBacklog"] != 0,
-            backlog_bytes: count(&stats["backlogSize"]),
-            oldest_ms: positive(&stats["earliestMsgPublishTimeInBacklog"]),
-            expired: count(&stats["totalMsgExpired"]),
-            is_blocked: stats["blockedSubscriptionOnUnackedMsgs"] == true
-                || stats["consumers"][0]["blockedConsumerOnUnackedMsgs"] == true,
-            flow_ms: count(&stats["lastConsumedFlowTimestamp"]),
-            is_filtered: count(&stats["filterProcessedMsgCount"]) > 0,
-            has_withheld: count(&stats["filterRejectedMsgCount"]) > 0
-                || count(&stats["filterRescheduledMsgCount"]) > 0,
-            consumers: clients(&stats["consumers"], "consumerName"),
-            properties: properties.collect(),
+            name: one_line(listed.name.as_deref().unwrap_or("?")),
+            address: address(listed.address.as_deref().unwrap_or("?")),
+            is_georepl: listed.client_version.is_some_and(|it| it.contains("georepl")),
+            is_at_limit: listed.blocked_consumer_on_unacked_msgs == Some(true),
         }
     }
 }
 
-fn clients(list: &Value, name_field: &str) -> Vec<Client> {
-    let parse = |client: &Value| Client {
-        name: text(&client[name_field]),
-        address: address(&client["address"]),
-        is_georepl: text(&client["clientVersion"]).contains("georepl"),
-    };
-    list.as_array().into_iter().flatten().map(parse).collect()
+fn address(text: &str) -> String {
+    one_line(text.trim_start_matches('/'))
 }
 
-fn text(value: &Value) -> String {
-    one_line(value.as_str().unwrap_or("?"))
+fn inbound<'de, D: Deserializer<'de>>(field: D) -> Result<BTreeMap<String, String>, D::Error> {
+    let replicators = BTreeMap::<String, Replicator>::deserialize(field)?.into_iter();
+    let connected = replicators
+        .filter_map(|(cluster, it)| Some((one_line(&cluster), address(&it.inbound_connection?))));
+    Ok(connected.collect())
 }
 
-fn address(value: &Value) -> String {
-    text(value).trim_start_matches('/').to_owned()
+/// Pulsar reports -1 for a limit that is off, and for a size that was not requested.
+pub(super) fn count<'de, D: Deserializer<'de>>(field: D) -> Result<u64, D::Error> {
+    Ok(i64::deserialize(field)?.max(0).cast_unsigned())
 }
 
-/// Pulsar reports -1 for a number that it has not computed.
-pub(super) fn count(value: &Value) -> u64 {
-    value.as_u64().unwrap_or(0)
+fn optional_count<'de, D: Deserializer<'de>>(field: D) -> Result<Option<u64>, D::Error> {
+    count(field).map(Some)
 }
 
-/// `None` for 0 and -1, which turn a limit off.
-pub(super) fn positive(value: &Value) -> Option<u64> {
-    value.as_u64().filter(|number| *number > 0)
+fn time<'de, D: Deserializer<'de>>(field: D) -> Result<Option<u64>, D::Error> {
+    Ok(Some(count(field)?).filter(|time| *time > 0))
 }
 
-pub(super) fn entries(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
-    object.as_object().into_iter().flatten()
+fn is_not_zero<'de, D: Deserializer<'de>>(field: D) -> Result<bool, D::Error> {
+    Ok(i64::deserialize(field)? != 0)
+}
+
+fn is_shared<'de, D: Deserializer<'de>>(field: D) -> Result<bool, D::Error> {
+    Ok(matches!(&*String::deserialize(field)?, "Shared" | "Key_Shared"))
 }

@@ -7,7 +7,7 @@ use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
 use super::readings::{forget, recording, reusing};
-use super::{Admin, Policy, offered};
+use super::{Admin, Policy, offered, samples};
 use crate::pulsar::client::settings::Settings;
 use crate::pulsar::{PulsarConfig, PulsarError};
 
@@ -84,9 +84,12 @@ async fn proxy_that_cannot_reach_the_broker_is_an_outage() {
 
 #[tokio::test]
 async fn empty_response_is_no_topic_without_clients() {
-    for (body, is_valid) in
-        [(Value::Null, false), (json!({}), false), (json!({"subscriptions": {}}), true)]
-    {
+    for (body, is_valid) in [
+        (Value::Null, false),
+        (json!({}), false),
+        (json!({"subscriptions": {}}), false),
+        (samples::stats(), true),
+    ] {
         let config = admin_api((200, body), (200, Value::Null)).await;
         assert_eq!(Admin::of(&config).stats(TOPIC).await.is_ok(), is_valid);
     }
@@ -104,7 +107,7 @@ async fn outage_is_no_request_that_the_broker_does_not_offer() {
 
 #[tokio::test]
 async fn recorded_stats_serve_only_the_first_request_of_a_reusing_step() {
-    let stats = json!({ "subscriptions": {} });
+    let stats = samples::stats();
     let config = admin_api((200, stats), (0, Value::Null)).await;
     let admin = Admin::of(&config);
     let is_reused =
@@ -140,4 +143,25 @@ async fn slow_read_is_repeated_and_either_response_counts() {
         Admin::of(&config).get("namespaces/shop/eu/messageTTL").await == Ok(json!(7))
     };
     assert_eq!(tokio::join!(is_read(0), is_read(1)), (true, true));
+}
+
+#[tokio::test]
+async fn unreadable_cursor_is_no_missing_subscription() {
+    for (mark_delete, acks, is_valid) in
+        [("3:1", "[(3:2..3:4]]", true), ("?", "[]", false), ("3:1", "[3:2-3:4]", false)]
+    {
+        let config =
+            admin_api((200, samples::internal_stats(mark_delete, acks)), (0, Value::Null)).await;
+        assert_eq!(Admin::of(&config).internal_stats(TOPIC).await.is_ok(), is_valid, "{acks}");
+    }
+}
+
+#[tokio::test]
+async fn fact_that_neither_the_stats_nor_another_route_has_is_not_zero() {
+    let config = admin_api((403, Value::Null), (403, Value::Null)).await;
+    let (admin, stats) = (Admin::of(&config), samples::stats_with_backlog("app"));
+    assert!(admin.created_ms(TOPIC, stats.creation).await.is_err());
+    assert!(admin.open_transactions(TOPIC, &stats).await.is_err());
+    assert!(admin.has_pending_acks(TOPIC, "app").await.is_err());
+    assert!(admin.filtered(&stats.subscriptions["app"]).await.unwrap().is_none());
 }

@@ -1,20 +1,19 @@
 //! The requests about one topic.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hyper::Method;
-use parking_lot::Mutex;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::{Value, json};
-use tokio::time::Instant;
 
-use super::error::{AdminError, permitted};
+use super::error::AdminError;
 use super::internal_stats::{InternalStats, cursor_name};
-use super::paths::{TRANSACTIONS, escaped, topic_path, topic_resource};
-use super::stats::{TopicStats, entries};
+use super::paths::{topic_path, topic_resource};
+use super::stats::TopicStats;
 use super::{Admin, Reply, readings};
-use crate::pulsar::client::broker_text::Phrase;
 use crate::pulsar::client::error::{PulsarError, one_line};
-use crate::pulsar::wire::ServerError;
 
 /// The partitions of a topic share a response for so long. A broker takes longer to restart.
 pub(super) const SHARED_TIME: Duration = Duration::from_secs(2);
@@ -22,9 +21,13 @@ pub(super) const SHARED_TIME: Duration = Duration::from_secs(2);
 const STATS: &str = "stats?subscriptionBacklogSize=false";
 const COMPACTION_POLL: Duration = Duration::from_millis(200);
 
-/// When a broker last responded that its transaction coordinator is disabled.
-#[derive(Default)]
-struct TransactionsDisabled(Mutex<Option<Instant>>);
+/// A topic's `internal-info`, which a broker reads from the metadata store.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct StoredTopic {
+    pub(super) creation_date: String,
+    cursors: BTreeMap<String, IgnoredAny>,
+}
 
 impl Admin<'_> {
     /// Creates a topic with so many partitions, or without any for 0.
@@ -98,7 +101,7 @@ impl Admin<'_> {
     /// The stats without the size and the age of each backlog.
     pub(crate) async fn stats(self, topic: &str) -> Result<TopicStats, AdminError> {
         let path = topic_resource(topic, STATS)?;
-        parse_stats(self.reading(&path).await?, &path)
+        parse_stats(self.reading(&path).await?)
     }
 
     /// The stats with them. The broker reads an entry per subscription for that.
@@ -109,10 +112,10 @@ impl Admin<'_> {
         )?;
         let reply = self.request(Method::GET, &path, &Value::Null).await?;
         readings::record(self.key(&topic_resource(topic, STATS)?), &reply);
-        parse_stats(reply, &path)
+        parse_stats(reply)
     }
 
-    async fn reading(self, path: &str) -> Result<Reply, AdminError> {
+    pub(super) async fn reading(self, path: &str) -> Result<Reply, AdminError> {
         let key = self.key(path);
         if let Some(reply) = readings::reuse(&key) {
             return Ok(reply);
@@ -128,64 +131,25 @@ impl Admin<'_> {
 
     pub(crate) async fn internal_stats(self, topic: &str) -> Result<InternalStats, AdminError> {
         let path = topic_resource(topic, "internalStats")?;
-        let reply = self.reading(&path).await?;
-        let response_bytes = reply.bytes;
-        match InternalStats::parse(&reply.ok()?) {
-            Some(stats) => Ok(InternalStats { response_bytes, ..stats }),
-            None => Err(AdminError::Incomplete { topic: topic.into() }),
+        let body = self.reading(&path).await?.bytes()?;
+        match serde_json::from_slice(&body) {
+            Ok(stats) => Ok(InternalStats { response_bytes: body.len(), ..stats }),
+            Err(error) => Err(AdminError::Incomplete {
+                topic: topic.into(),
+                cause: one_line(&error.to_string()),
+            }),
         }
     }
 
     /// The cursors in the metadata store, which are the durable ones.
     pub(crate) async fn stored_cursors(self, topic: &str) -> Result<Vec<String>, AdminError> {
-        let info = self.get(&topic_resource(topic, "internal-info")?).await?;
-        Ok(entries(&info["cursors"]).map(|(name, _)| cursor_name(name)).collect())
-    }
-
-    /// False only if the broker responds that its transaction coordinator is disabled.
-    pub(crate) async fn may_have_transactions(self, topic: &str) -> Result<bool, AdminError> {
-        let path = format!("{TRANSACTIONS}/transactionBufferStats/{}", topic_path(topic)?);
-        match self.get(&path).await {
-            Err(AdminError::Rejected(rejection)) => {
-                Ok(!rejection.says(Phrase::TransactionsDisabled))
-            }
-            response => response.map(|_| true),
-        }
-    }
-
-    /// Whether an open transaction has acknowledged entries of a subscription. The broker withholds
-    /// them, and no cursor shows that.
-    pub(crate) async fn has_pending_acks(
-        self,
-        topic: &str,
-        subscription: &str,
-    ) -> Result<bool, AdminError> {
-        let disabled = self.config.cache::<TransactionsDisabled>();
-        if disabled.0.lock().is_some_and(|time| time.elapsed() < SHARED_TIME) {
-            return Ok(false);
-        }
-        let name = escaped(subscription);
-        let path = format!("{TRANSACTIONS}/pendingAckStats/{}/{name}", topic_path(topic)?);
-        let stats = match self.get(&path).await {
-            Err(error) if error.says(Phrase::TransactionsDisabled) => {
-                *disabled.0.lock() = Some(Instant::now());
-                return Ok(false);
-            }
-            response => permitted(response)?.unwrap_or_default(),
-        };
-        if stats["state"] == "Initializing" {
-            let message = format!("the broker is loading the transactions of {subscription}");
-            return Err(PulsarError::Server { code: ServerError::ServiceNotReady, message }.into());
-        }
-        Ok(stats["ongoingTxnSize"].as_u64() > Some(0))
+        let path = topic_resource(topic, "internal-info")?;
+        let stored: StoredTopic = self.request(Method::GET, &path, &Value::Null).await?.parse()?;
+        Ok(stored.cursors.keys().map(|name| cursor_name(name)).collect())
     }
 }
 
-fn parse_stats(mut reply: Reply, path: &str) -> Result<TopicStats, AdminError> {
+fn parse_stats(mut reply: Reply) -> Result<TopicStats, AdminError> {
     let owner_address = reply.redirected_to.take();
-    let stats = reply.ok()?;
-    if !stats["subscriptions"].is_object() {
-        return Err(AdminError::unexpected("stats", path));
-    }
-    Ok(TopicStats { owner_address, ..TopicStats::parse(&stats) })
+    Ok(TopicStats { owner_address, ..reply.parse()? })
 }

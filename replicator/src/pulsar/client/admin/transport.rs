@@ -11,13 +11,14 @@ use georepl_storage::Backoff;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, LOCATION};
 use hyper::{HeaderMap, Method, Request, Response, StatusCode};
 use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::{Instant, timeout};
 
 use super::error::{AdminError, Rejection};
 use super::paths::TRANSACTIONS;
 use crate::pulsar::client::address::{Address, admin_hosts};
-use crate::pulsar::client::error::PulsarError;
+use crate::pulsar::client::error::{PulsarError, one_line};
 use crate::pulsar::client::http;
 use crate::pulsar::client::settings::Settings;
 
@@ -34,9 +35,7 @@ const BODY_BYTES_MAX: usize = 64 << 20;
 pub(crate) struct Reply {
     pub(crate) status: StatusCode,
     pub(crate) headers: HeaderMap,
-    /// Null unless it is JSON.
-    body: Value,
-    pub(super) bytes: usize,
+    body: Bytes,
     /// The broker to which the request was redirected.
     pub(crate) redirected_to: Option<Address>,
     path: String,
@@ -44,8 +43,23 @@ pub(crate) struct Reply {
 }
 
 impl Reply {
-    /// The body of a successful response.
+    /// The body of a successful response. It is null unless it is JSON.
     pub(crate) fn ok(self) -> Result<Value, AdminError> {
+        Ok(serde_json::from_slice(&self.bytes()?).unwrap_or_default())
+    }
+
+    /// The error names a field that the response lacks.
+    pub(super) fn parse<T: DeserializeOwned>(self) -> Result<T, AdminError> {
+        let path = self.path.clone();
+        serde_json::from_slice(&self.bytes()?).map_err(|error| {
+            AdminError::unexpected(
+                &format!("usable response ({})", one_line(&error.to_string())),
+                &path,
+            )
+        })
+    }
+
+    pub(super) fn bytes(self) -> Result<Bytes, AdminError> {
         match self.rejection() {
             Some(rejection) => Err(AdminError::Rejected(rejection)),
             None => Ok(self.body),
@@ -56,7 +70,8 @@ impl Reply {
         if self.status.is_success() {
             return None;
         }
-        let reason = self.body["reason"].as_str().map(String::from);
+        let body: Value = serde_json::from_slice(&self.body).unwrap_or_default();
+        let reason = body["reason"].as_str().map(String::from);
         Some(Rejection {
             status: self.status,
             path: self.path.clone(),
@@ -220,14 +235,11 @@ impl<'a> Transport<'a> {
                 (StatusCode::TEMPORARY_REDIRECT, Some(next)) => (address, target) = next,
                 (status, _) => {
                     let (head, body) = response.into_parts();
-                    let (bytes, body) =
-                        (body.len(), serde_json::from_slice(&body).unwrap_or(Value::Null));
                     let redirected_to = (redirects > 0).then_some(address);
                     return Ok(Reply {
                         status,
                         headers: head.headers,
                         body,
-                        bytes,
                         redirected_to,
                         path: path.into(),
                         remedy: None,

@@ -35,8 +35,10 @@ impl SubscriptionSync {
         source: Option<&Positions>,
     ) -> Result<Option<RemoteState>, PulsarError> {
         self.latest = None;
-        let Some(stats) = found(self.remote.internal_stats().await)? else { return Ok(None) };
-        let view = self.latest.insert(RemoteView::of(&stats, &self.remote, &self.sender));
+        let Some((view, stats)) = found(RemoteView::read(&self.remote, &self.sender).await)? else {
+            return Ok(None);
+        };
+        let view = self.latest.insert(view);
         // The source's positions must include what the remote has sent back by now.
         if view.sent_back.is_some() {
             readings::forget();
