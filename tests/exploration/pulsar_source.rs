@@ -10,6 +10,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use georepl::cursor::{Place, Position};
+use georepl::replicator::pulsar::__private::broker_has_discarded;
 use georepl::replicator::pulsar::source::{
     Gap, GapKind, Inspection, Ledgers, Machine, Question, Step, Survey,
 };
@@ -77,8 +78,8 @@ struct Budget {
 
 #[derive(Clone, Hash)]
 enum Answer {
-    /// With the reader's read position, if the survey is a periodic one.
-    Survey(Ledgers, Vec<Position>, bool, Option<Place>),
+    /// With the reader's read position and the end of what the broker has discarded, if the survey is periodic.
+    Survey(Ledgers, Vec<Position>, bool, Option<[Place; 2]>),
     Entry(Inspection),
     MarkDelete(Place),
     Flag(bool),
@@ -176,15 +177,22 @@ impl Model {
         self.unacknowledged.front().copied().map_or_else(|| self.machine.place(), Place::before)
     }
 
+    /// A broker acknowledges the entries that a filter rejects. It is the origin if the next one is none of them.
+    fn discarded_end(&self) -> Place {
+        let read = self
+            .entries()
+            .filter(|at| (self.machine.place()..self.reader.read).contains(&Place::before(*at)));
+        let rejected =
+            read.take_while(|at| matches!(self.kind(*at), Kind::Filtered | Kind::Excused));
+        rejected.last().map_or_else(|| place(0, 0), Place::after)
+    }
+
     fn answer(&self, question: Question) -> Answer {
         match question {
             Question::Survey => {
                 let named = self.entries().last().into_iter().chain(self.anchor.entry_before());
-                // Entries that were in flight at an earlier periodic survey have arrived.
-                let is_periodic = self.special != Kind::Marker
-                    && self.reader.in_flight.is_empty()
-                    && self.bookies.is_none();
-                let read = is_periodic.then_some(self.reader.read);
+                let is_periodic = self.special != Kind::Marker && self.bookies.is_none();
+                let read = is_periodic.then(|| [self.reader.read, self.discarded_end()]);
                 Answer::Survey(self.listed(), named.collect(), self.stamp.is_some(), read)
             }
             Question::MarkDelete if self.bookies.is_some() => Answer::MarkDelete(place(0, 0)),
@@ -406,7 +414,10 @@ impl World for Model {
             Action::Respond => match self.request.take().expect("the action is enabled") {
                 (_, Some(Answer::Survey(ledgers, named, is_stamped, read))) => {
                     self.machine.surveyed(Survey::new(ledgers, named, is_stamped));
-                    read.into_iter().for_each(|read| self.machine.reader_has_read(read));
+                    if let Some([read, discarded]) = read {
+                        self.machine.reader_has_read(read);
+                        broker_has_discarded(&mut self.machine, discarded);
+                    }
                     self.machine.probe();
                 }
                 (_, Some(Answer::MarkDelete(at))) => self.machine.reader_is_at(at),

@@ -46,6 +46,9 @@ mod checks;
 #[doc(hidden)]
 pub mod policies;
 
+#[doc(hidden)]
+pub mod __private;
+
 pub use self::client::config::{Order, PulsarConfig, Tls};
 pub use self::client::error::{PulsarError, Remedy};
 pub use self::client::finding::{Aspect, Finding, Grade};

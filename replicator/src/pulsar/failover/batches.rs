@@ -17,7 +17,7 @@ use super::runs::plus;
 use super::topic::Topic;
 use crate::message::Frame;
 use crate::pulsar::PulsarError;
-use crate::pulsar::client::admin::{Policy, SubscriptionStats};
+use crate::pulsar::client::admin::{InternalStats, Policy, SubscriptionStats};
 use crate::pulsar::client::broker_text::Phrase;
 use crate::pulsar::client::connection::Heard;
 use crate::pulsar::client::consumer::{EXCLUSIVE, FAILOVER, KEY_SHARED, SHARED, Subscribe};
@@ -321,7 +321,7 @@ async fn receive(
     let mut news = Vec::new();
     let mut heard_at = Instant::now();
     let mut is_dispatched = false;
-    let mut received = 0;
+    let (mut received, mut reached) = (0, ORIGIN);
     seat.flow(PREFETCH);
     loop {
         if timeout(QUIET, mailbox.recv_into(&mut news)).await.is_err() {
@@ -333,7 +333,7 @@ async fn receive(
             return seat.leave().await;
         }
         if news.is_empty() {
-            is_dispatched = has_dispatched(topic, name, end).await?;
+            is_dispatched = has_dispatched(topic, name, reached..end, read_compacted).await?;
             let longest = topic.cluster.config.request_timeout + throttled_time(received);
             if !is_dispatched && heard_at.elapsed() >= longest {
                 return Err(PulsarError::link(&address, THROTTLED));
@@ -350,6 +350,7 @@ async fn receive(
             let messages =
                 frame.as_ref().and_then(|it| Some(it.facts().ok()?.messages())).unwrap_or(1);
             received += u64::from(messages);
+            reached = place_after(id);
             let delivery =
                 Delivery { end: place_after(id), messages, open: open.map(|open| *open), frame };
             if visit(delivery).is_break() || place_after(id) >= end {
@@ -361,22 +362,33 @@ async fn receive(
     }
 }
 
-/// Whether a broker that sends nothing has read past `end`, as it has if the last entry has expired.
-async fn has_dispatched(topic: &Topic, name: &str, end: Place) -> Result<bool, PulsarError> {
+/// Whether a silent broker has nothing to send of the `rest`, as when its last entry has expired. The
+/// read position alone does not show that, because a busy broker sends late.
+async fn has_dispatched(
+    topic: &Topic,
+    name: &str,
+    rest: Range<Place>,
+    read_compacted: bool,
+) -> Result<bool, PulsarError> {
+    // A broker passes over superseded and delayed messages without acknowledging them.
+    let mut may_skip = read_compacted;
     if let Some(stats) = topic.stats().await?.subscriptions.get(name) {
         if stats.consumers.len() > 1 {
             let message = "another consumer is connected".into();
             return Err(PulsarError::Server { code: ServerError::ConsumerBusy, message });
         }
+        may_skip |= stats.is_shared;
         // The topic allows only shared subscriptions, and no consumer can have received more.
         if stats.is_blocked() {
             return Ok(true);
         }
     }
-    let cursor = topic.internal_stats().await?.cursors.remove(name);
-    Ok(cursor
-        .and_then(|cursor| cursor.read_position)
-        .is_some_and(|next| Place::before(next) >= end))
+    let InternalStats { cursors, ledgers, .. } = topic.internal_stats().await?;
+    let Some(cursor) = cursors.get(name) else { return Ok(false) };
+    let has_read = cursor.read_position.is_some_and(|next| Place::before(next) >= rest.end);
+    let is_acked =
+        cursor.acked.count(&ledgers, rest.start, rest.end) >= ledgers.count(rest.start, rest.end);
+    Ok(has_read && (is_acked || may_skip || topic.has_pending_acks(name).await?))
 }
 
 #[cfg(test)]

@@ -14,6 +14,8 @@
 //! | Is deliverable, and several readers have passed it | [`Step::Undelivered`] |
 //!
 //! No entry reveals a hole at the end of the topic, so the driver also [probes](Machine::probe) it.
+//! A busy broker can take any time to send what it has read. A readable entry there counts as passed
+//! only once the broker reports that it has discarded it.
 //!
 //! If a survey no longer lists our ledger:
 //!
@@ -243,7 +245,9 @@ struct Reader<E> {
     unmoved: Option<Position>,
     /// Its read position in the latest periodic survey.
     read: Option<Place>,
-    /// It had read up to this entry at an earlier survey, so that cannot be in flight any more.
+    /// The broker has dropped the entries from our place up to this one instead of sending them.
+    discarded: Option<Place>,
+    /// It had read up to this entry at an earlier survey.
     suspect: Option<Position>,
     is_obsolete: bool,
     last_delivered: Option<Position>,
@@ -256,6 +260,7 @@ impl<E> Default for Reader<E> {
             retained: None,
             unmoved: None,
             read: None,
+            discarded: None,
             suspect: None,
             is_obsolete: false,
             last_delivered: None,
@@ -333,11 +338,15 @@ impl<E> Machine<E> {
         }
     }
 
-    /// Takes the reader's read position from a periodic survey, before [`Machine::probe`]. What the
-    /// broker had sent by the previous one must have been received.
+    /// Takes the reader's read position from a periodic survey, before [`Machine::probe`].
     #[doc(hidden)]
     pub fn reader_has_read(&mut self, read: Place) {
         self.reader.read = Some(read);
+    }
+
+    /// The broker reports that it will not send the reader the entries between our place and `end`.
+    pub(crate) fn broker_has_discarded(&mut self, end: Place) {
+        self.reader.discarded = Some(end);
     }
 
     /// The entries in the holes before the held entries, which the machine will ask about.
@@ -441,7 +450,10 @@ impl<E> Machine<E> {
         } else if let Some((last, _)) = self.reader.held.back() {
             self.reader.unmoved = Some(*last);
             self.examined(entry, found);
-        } else if self.reader.read > Some(self.place) {
+        } else if self.reader.discarded > Some(self.place) {
+            self.miss(entry, found, MISSES_MAX);
+        } else if matches!(found, Inspection::Unreadable(_)) && self.reader.read > Some(self.place)
+        {
             match self.reader.suspect >= Some(entry) {
                 true => self.miss(entry, found, MISSES_MAX),
                 false => {

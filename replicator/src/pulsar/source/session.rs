@@ -646,8 +646,7 @@ impl Session {
         }
         let internals = Arc::new(surveyed?);
         let _ = self.shared.surveys.send(Some(internals.clone()));
-        let read = self.reader.as_ref().and_then(|it| internals.cursor(&it.name).ok()?.read);
-        read.into_iter().for_each(|read| self.machine.reader_has_read(read));
+        self.note_reader(&internals).await?;
         self.holes.last = None;
         // In the compacted history a probe replaces the reader, which may only be slow.
         let may_probe = !self.machine.reads_history() || review == Review::Checkpoint;
@@ -671,6 +670,25 @@ impl Session {
         let current = (stamp.place, self.record.ttl);
         if self.stored.as_ref().is_none_or(|stored| (stored.place, stored.ttl) != current) {
             self.write().await?;
+        }
+        Ok(())
+    }
+
+    /// Tells the machine what the broker has done with the entries that the reader awaits.
+    async fn note_reader(&mut self, internals: &InternalStats) -> Result<(), CursorError> {
+        let Some(Reader { name, .. }) = &self.reader else { return Ok(()) };
+        let Some(cursor) = internals.cursors.get(name) else { return Ok(()) };
+        let (place, read) =
+            (self.machine.place(), cursor.read_position.map_or(ORIGIN, Place::before));
+        self.machine.reader_has_read(read);
+        // A broker acknowledges an entry that it rejects, but only counts one that it reschedules.
+        if let Some(range) = cursor.acked.ranges.iter().find(|range| range.contains(&place)) {
+            self.machine.broker_has_discarded(range.end);
+        } else if let Some((entry, _)) = self.overdue.filter(|_| read > place)
+            && let Some(counts) = self.anchor.source.filtering(&self.anchor.topic, name).await?
+            && counts.rescheduled > 0
+        {
+            self.machine.broker_has_discarded(Place::after(entry));
         }
         Ok(())
     }
