@@ -3,8 +3,19 @@
 use georepl_cursor::Place;
 
 use super::source::Machine;
+use super::{PulsarError, PulsarSource};
 
 /// Gives the model check the machine's private input.
 pub fn broker_has_discarded<E>(machine: &mut Machine<E>, end: Place) {
     machine.broker_has_discarded(end);
+}
+
+/// Fails if the source cannot record that a cut-over has terminated a topic. A replication would then
+/// terminate the remote's topic too.
+pub async fn require_termination(source: &PulsarSource) -> Result<(), PulsarError> {
+    if source.admin().sets_topic_properties().await? {
+        return Ok(());
+    }
+    let cause = "cannot record that a cut-over has terminated a topic; leave out --terminate";
+    Err(source.admin().lacks(cause).await.into())
 }

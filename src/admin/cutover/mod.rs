@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use georepl_replicator::pulsar::__private::require_termination;
 use georepl_replicator::pulsar::Grade;
 use georepl_replicator::pulsar::policies::{PolicyFinding, PolicyOutcome};
 use parking_lot::Mutex;
@@ -248,6 +249,9 @@ impl Admin {
         }
         let unreachable = |it| Error::other(format!("remote cluster: {it}"));
         run.client.log_in().await.map_err(unreachable)?;
+        if run.options.terminate {
+            require_termination(run.source).await?;
+        }
         let all = Vec::from_iter(names.iter().cloned());
         let earlier = self
             .step("reading the anchors", run.options)

@@ -205,7 +205,7 @@ impl Cluster {
 /// The partitions of a topic, 0 if it is not partitioned; none if it is not there. Asking does not create it.
 ///
 /// A proxy forgets that flag if it first has to connect to a broker. Behind one, the admin API is asked, or a lookup makes
-/// that connection.
+/// that connection. A broker before 3.0.6 ignores the flag, so its admin API is asked too.
 pub(crate) async fn partitions(at: &Connection, topic: &str) -> Result<Option<u32>, PulsarError> {
     let admin = Admin::of(at.config());
     if at.is_proxy.get().is_none_or(|is_proxy| *is_proxy && !admin.is_configured()) {
@@ -220,7 +220,7 @@ pub(crate) async fn partitions(at: &Connection, topic: &str) -> Result<Option<u3
             Err(_) => {}
         }
     }
-    if admin.is_configured() && at.is_proxy.get() == Some(&true) {
+    if admin.is_configured() && (at.is_proxy.get() == Some(&true) || !at.reports_missing_topics) {
         return Ok(admin.partitions(topic).await?);
     }
     let request = |request_id| wire::PartitionedMetadata {

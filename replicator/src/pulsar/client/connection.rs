@@ -47,6 +47,10 @@ pub(crate) struct Connection {
     /// The largest message that the broker takes.
     pub(crate) message_bytes_max: usize,
     pub(crate) server_version: String,
+    /// Behind a proxy, it is the broker's.
+    pub(crate) protocol_version: i32,
+    /// Whether it can be asked for a topic's partitions without creating the topic.
+    pub(crate) reports_missing_topics: bool,
     /// Whether its receipts name source positions.
     pub(crate) knows_positions: bool,
     /// Whether the other end is a proxy, once a lookup has shown that.
@@ -131,6 +135,11 @@ impl Connection {
             shared,
             message_bytes_max,
             server_version: one_line(&connected.server_version),
+            protocol_version: connected.protocol_version(),
+            reports_missing_topics: connected
+                .feature_flags
+                .as_ref()
+                .is_some_and(|f| f.partitioned_metadata_without_auto_creation()),
             knows_positions: connected.feature_flags.is_some_and(|f| f.repl_dedup_by_lid_and_eid()),
             is_proxy: std::sync::OnceLock::new(),
             next_id: AtomicU64::new(UNASKED + 1),

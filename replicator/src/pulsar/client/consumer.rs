@@ -56,7 +56,12 @@ impl<'a> Subscribe<'a> {
             start_message_id: self.start,
             force_topic_creation: Some(self.creates_topic),
         };
-        let request = Packets::subscribe(&subscribe, self.read_compacted, self.from_earliest);
+        let request = Packets::subscribe(
+            &subscribe,
+            self.read_compacted,
+            self.from_earliest,
+            connection.protocol_version,
+        );
         let wire::Success { .. } = seat.take_with(request).await?;
         Ok(seat)
     }

@@ -74,10 +74,10 @@ impl Policies {
             let (exists, key) = (found.is_some(), rules.origin.key(resource));
             let state = found.unwrap_or_default();
             let mut stored = state.provenance(&key);
-            let is_recreated =
-                rules.live.is_some_and(|live| stored.source.is_none() || stored.source != live.id);
             let mut claims = state.claims(&stored);
-            if is_recreated {
+            if let Some(live) = rules.live
+                && !live.has_id(stored.source.as_ref()).await?
+            {
                 claims = orphaned(claims);
             }
             sync.inherit_retention(&state.settings, &mut claims).await?;
@@ -95,7 +95,7 @@ impl Policies {
             let steps = steps.iter().map(|(name, outcome)| sync.finding(name, *outcome));
             let steps = Vec::from_iter(steps);
             sync.findings.extend(if exists { sync.review(steps, returning).await? } else { steps });
-            sync.confirm_removals().await?;
+            sync.confirm_removals(stored.source.as_ref()).await?;
             if !rules.writes {
                 sync.foresee_refusals().await?;
                 return Ok(sync.findings);
@@ -297,11 +297,11 @@ impl Change<'_> {
         Ok(steps)
     }
 
-    async fn confirm_removals(&mut self) -> Result<(), PulsarError> {
+    async fn confirm_removals(&mut self, source_id: Option<&String>) -> Result<(), PulsarError> {
         let is_removal = |it: &PolicyFinding| is_pending(it) && it.source.is_none();
         let presence = match self.rules.live {
             _ if !self.findings.iter().any(is_removal) => return Ok(()),
-            Some(live) => live.presence().await?,
+            Some(live) => live.presence(source_id).await?,
             None => Presence::Recorded,
         };
         for it in self.findings.iter_mut().filter(|it| is_removal(it)) {

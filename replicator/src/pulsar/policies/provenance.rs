@@ -1,7 +1,8 @@
 //! Records which values of a resource came from which source.
 //!
 //! A source that was deleted and created again has removed nothing, although it lacks the values.
-//! The source's resource therefore gets a random ID, and a record counts only for that ID.
+//! The source's resource therefore gets a random ID, and a record counts only for that ID. A topic
+//! of Pulsar 2 cannot get one, so its creation time serves instead.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,6 +17,7 @@ use super::table::{PROPERTY, digest, split};
 use super::{OWN, Origin, Policies, Resource};
 use crate::partition::partition_of;
 use crate::pulsar::PulsarError;
+use crate::pulsar::client::admin::found;
 
 const ID: &str = "georepl.id";
 const DELETION_TIME: Duration = Duration::from_secs(1);
@@ -38,7 +40,7 @@ pub(super) struct Provenance {
 pub struct Live {
     policies: Policies,
     resource: Resource,
-    pub(super) id: Option<String>,
+    id: Option<String>,
     /// The key and the record of what it has got from the remote.
     back: (String, Provenance),
     /// The settings that still have those values.
@@ -96,7 +98,7 @@ impl Live {
     }
 
     /// Waits first, so that a deletion in progress becomes visible.
-    pub(super) async fn presence(&self) -> Result<Presence, PulsarError> {
+    pub(super) async fn presence(&self, id: Option<&String>) -> Result<Presence, PulsarError> {
         sleep(DELETION_TIME).await;
         let mut presence = Presence::Whole;
         if let Resource::Topic(topic) = &self.resource {
@@ -112,12 +114,35 @@ impl Live {
                 presence = Presence::Partial;
             }
         }
-        Ok(if self.current_id().await? == self.id { presence } else { Presence::Deleted })
+        Ok(if self.current_id().await?.as_ref() == id { presence } else { Presence::Deleted })
     }
 
     async fn current_id(&self) -> Result<Option<String>, PulsarError> {
         let state = self.policies.state(&self.resource, false, None).await?;
-        Ok(state.and_then(|it| it.id().cloned()))
+        match state.and_then(|it| it.id().cloned()) {
+            Some(id) => Ok(Some(id)),
+            None => self.creation_id().await,
+        }
+    }
+
+    /// Whether it is the resource that had this ID.
+    pub(super) async fn has_id(&self, id: Option<&String>) -> Result<bool, PulsarError> {
+        Ok(id.is_some() && (self.id.as_ref() == id || self.creation_id().await?.as_ref() == id))
+    }
+
+    /// `None` if the resource can store an ID, or does not exist.
+    async fn creation_id(&self) -> Result<Option<String>, PulsarError> {
+        let admin = self.policies.admin();
+        let first = match &self.resource {
+            Resource::Namespace(_) => return Ok(None),
+            _ if admin.sets_topic_properties().await? => return Ok(None),
+            Resource::Topic(name) if admin.partitions(name).await? > Some(0) => {
+                format!("{name}-partition-0")
+            }
+            resource => resource.name().into(),
+        };
+        let Some(stats) = found(admin.stats(&first).await)? else { return Ok(None) };
+        Ok(Some(format!("created-{}", admin.created_ms(&first, stats.creation).await?)))
     }
 
     /// Its ID, which it gets now if it has none.
@@ -129,6 +154,10 @@ impl Live {
         let _turn = self.policies.shared.records.lock().await;
         if let Some(id) = self.current_id().await? {
             return Ok(Some(id));
+        }
+        let is_namespace = matches!(self.resource, Resource::Namespace(_));
+        if !is_namespace && !self.policies.admin().sets_topic_properties().await? {
+            return Ok(None);
         }
         let id = format!("{:016x}", fastrand::u64(..)).into();
         let name = format!("{PROPERTY}/{ID}");

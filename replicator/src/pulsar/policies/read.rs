@@ -16,7 +16,9 @@ use super::table::{
 use super::{CUT_OVER, OWN, Policies, Resource, Settings};
 use crate::partition::{partition_of, root};
 use crate::pulsar::PulsarError;
-use crate::pulsar::client::admin::{COMPACTION_CURSOR, QUOTAS, Reply, escaped, found, permitted};
+use crate::pulsar::client::admin::{
+    COMPACTION_CURSOR, QUOTAS, Reply, escaped, found, permitted, rules_out_policy,
+};
 use crate::pulsar::source::RECORD_PROPERTY;
 
 /// What a resource has.
@@ -244,14 +246,13 @@ impl Policies {
         let (subscriptions, mut settings) =
             (self.admin().get(&format!("{path}/subscriptions")).await?, Settings::new());
         for is_global in [true, false] {
-            let get = async |policy: &str| {
-                // An older broker lacks some of them.
-                Ok::<_, PulsarError>(
-                    self.admin()
-                        .find(&format!("{path}/{policy}?isGlobal={is_global}"))
-                        .await?
-                        .unwrap_or_default(),
-                )
+            let get = async |policy: &str| match self
+                .admin()
+                .get(&format!("{path}/{policy}?isGlobal={is_global}"))
+                .await
+            {
+                Err(error) if rules_out_policy(&error) => Ok(Value::Null),
+                response => response,
             };
             let mut record = json!({});
             for (field, policy) in table::topic_policies() {

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use super::PulsarSource;
 use super::anchor::{Begin, migrated};
 use super::error::CursorError;
+use super::holes::UNSEEN_FILTERS;
 use crate::message::{Frame, unix_time_ms};
 use crate::partition::root;
 use crate::pulsar::client::admin::{
@@ -74,6 +75,14 @@ impl PulsarSource {
             return Err(migrated(None));
         }
         self.refuse_redirect(topic).await?;
+        self.admin().require_visible_transactions(topic).await?;
+        let may_read_history = internals.is_compacted && *begin == Begin::Earliest;
+        if may_read_history
+            && !self.cluster.options.accept_filtered
+            && !self.admin().shows_filters().await?
+        {
+            return Err(self.admin().lacks(UNSEEN_FILTERS).await.into());
+        }
         let place = match begin {
             Begin::Earliest => ORIGIN,
             Begin::Time(time) => self.place_at_time(topic, *time).await?,

@@ -8,6 +8,9 @@ use prost::encoding::{bool as bool_field, bytes as bytes_field, int32, int64, st
 
 use super::{GetOrCreateSchema, Lookup, MessageId, Packets, SIZE_BYTES, Schema, Subscribe, size};
 
+/// The protocol version of Pulsar 3.0. An older broker closes the connection at that schema type.
+const AUTO_CONSUME_SINCE: i32 = 21;
+
 impl Packets {
     /// A lookup with its `advertised_listener_name`.
     pub(in super::super) fn lookup(lookup: &Lookup, listener: Option<&String>) -> Self {
@@ -23,11 +26,14 @@ impl Packets {
         subscribe: &Subscribe,
         read_compacted: bool,
         from_earliest: bool,
+        protocol_version: i32,
     ) -> Self {
         let mut command = subscribe.encode_to_vec();
         // Any other consumer keeps an application's consumer from registering the topic's first schema.
-        let schema = Schema { kind: AUTO_CONSUME, ..Schema::default() };
-        prost::encoding::message::encode(SCHEMA_FIELD, &schema, &mut command);
+        if protocol_version >= AUTO_CONSUME_SINCE {
+            let schema = Schema { kind: AUTO_CONSUME, ..Schema::default() };
+            prost::encoding::message::encode(SCHEMA_FIELD, &schema, &mut command);
+        }
         // A broker tells consumers apart by host, name and ID, and each process starts with the same IDs.
         static NAME: LazyLock<String> =
             LazyLock::new(|| format!("georepl-{:08x}", fastrand::u32(..)));

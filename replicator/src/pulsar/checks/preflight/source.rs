@@ -77,6 +77,7 @@ impl PulsarSource {
     }
 
     async fn rehearse_once(&self, topic: &str) -> Result<(), CursorError> {
+        self.admin().require_source().await?;
         self.refuse_scalable(topic).await?;
         let is_running = self.inspect(topic).await?.anchors.values().any(|it| it.owner.is_some());
         let connection = self.connection(topic).await?;

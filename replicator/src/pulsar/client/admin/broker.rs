@@ -53,6 +53,7 @@ impl BrokerSettings {
                     .number("brokerDeleteInactiveTopicsMaxInactiveDurationSeconds")
                     .or_else(|| self.number("brokerDeleteInactiveTopicsFrequencySeconds")),
             }),
+            "entryFilters" => json!({"entryFilterNames": self.list("entryFilterNames")?}),
             "messageTTL" => self.number("ttlDurationDefaultInSeconds")?.into(),
             "retention" => json!({
                 "retentionTimeInMinutes": self.number("defaultRetentionTimeInMinutes")?,

@@ -126,6 +126,24 @@ impl Admin<'_> {
         Ok(self.broker_settings().await?.list("entryFilterNames") == Some(""))
     }
 
+    /// Whether [`filtered`](Self::filtered) will know.
+    pub(crate) async fn shows_filters(self) -> Result<bool, AdminError> {
+        Ok(!self.release().await?.is_before([2, 11, 0]) || self.has_no_filters().await?)
+    }
+
+    /// Fails if [`open_transactions`](Self::open_transactions) would.
+    pub(crate) async fn require_visible_transactions(self, topic: &str) -> Result<(), AdminError> {
+        if self.release().await?.is_before([2, 11, 0]) {
+            self.buffered_transactions(topic).await?;
+        }
+        Ok(())
+    }
+
+    /// Pulsar 2 takes a topic's properties only when it creates the topic.
+    pub(crate) async fn sets_topic_properties(self) -> Result<bool, AdminError> {
+        Ok(!self.release().await?.is_before([3, 0, 0]))
+    }
+
     /// Fails for a release that cannot store an anchor's record.
     pub(crate) async fn require_source(self) -> Result<(), AdminError> {
         if self.release().await?.is_before([2, 10, 1]) {

@@ -142,7 +142,7 @@ impl<'a> EffectivePolicies<'a> {
         let policy = match self.through_topic(name).await {
             Ok(Value::Null) => Ok(Policy::Unset),
             Ok(value) => Ok(Policy::Set(value)),
-            Err(error) if rules_out_topic_policy(&error) => self.through_namespace(name).await,
+            Err(error) if rules_out_policy(&error) => self.through_namespace(name).await,
             Err(error) => Err(error),
         };
         match policy {
@@ -183,15 +183,18 @@ impl<'a> EffectivePolicies<'a> {
         Ok(if value.is_null() { Policy::HiddenDefault } else { Policy::Set(value) })
     }
 
-    /// A namespace that does not exist yet will have no policy.
+    /// A namespace that does not exist yet will have no policy, and neither has one in a release without it.
     async fn of_namespace(self, name: &str) -> Result<Value, AdminError> {
         let path = format!("{}/{name}", namespace_path(self.topic));
-        Ok(self.admin.find(&path).await?.unwrap_or_default())
+        match self.admin.get(&path).await {
+            Err(error) if rules_out_policy(&error) => Ok(Value::Null),
+            response => response,
+        }
     }
 }
 
-/// The topic does not exist, the broker is too old for this topic policy, or they are disabled.
-fn rules_out_topic_policy(error: &AdminError) -> bool {
+/// The resource does not exist, the broker is too old for this policy, or topic policies are disabled.
+pub(crate) fn rules_out_policy(error: &AdminError) -> bool {
     error.has_status(StatusCode::NOT_FOUND) || error.has_status(StatusCode::METHOD_NOT_ALLOWED)
 }
 
