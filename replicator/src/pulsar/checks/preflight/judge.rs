@@ -1,7 +1,7 @@
 //! Grades the policies of a source and of a remote. It does no I/O.
 
 use crate::pulsar::client::admin::{
-    AdminError, DispatchRate, Inactivity, Policy, Quota, Quotas, Retention,
+    AdminError, DispatchRate, Inactivity, Policy, Quota, Quotas, Retention, TopicStats,
 };
 use crate::pulsar::client::finding::Grade;
 
@@ -10,7 +10,7 @@ pub(super) type Outcome = (Grade, String);
 /// Grades a policy, or warns that it could not be read.
 pub(super) fn grade<T>(
     read: Result<Policy<T>, AdminError>,
-    judge: fn(Policy<T>) -> Outcome,
+    judge: impl FnOnce(Policy<T>) -> Outcome,
 ) -> Outcome {
     read.and_then(Policy::allowed).map_or_else(unknown, judge)
 }
@@ -57,22 +57,26 @@ pub(super) fn source_dispatch_rate(policy: Policy<DispatchRate>) -> Outcome {
     }
 }
 
-pub(super) fn quotas(policy: Policy<Quotas>) -> Outcome {
+/// The stats have the limits of the brokers' defaults, for a role that cannot read those.
+pub(super) fn quotas(policy: Policy<Quotas>, stats: Option<&TopicStats>) -> Outcome {
     let Quotas { by_size, by_age } = policy.if_set().unwrap_or_default();
+    let (bytes, seconds) = stats.map_or((None, None), |it| (it.quota_bytes, it.quota_seconds));
     let mut limits = Vec::new();
-    for (quota, unit) in [(by_size, "bytes"), (by_age, "s")] {
-        if let Some(Quota { limit: Some(limit), evicts }) = quota {
-            let effect = if evicts { "is evicted" } else { "blocks the producers" };
-            limits.push(format!("a backlog above {limit} {unit} {effect}"));
-        }
+    for (quota, in_stats, unit) in [(by_size, bytes, "bytes"), (by_age, seconds, "s")] {
+        let (limit, effect) = match quota {
+            Some(Quota { limit, evicts: true }) => (limit, "is evicted"),
+            Some(Quota { limit, evicts: false }) => (limit, "blocks the producers"),
+            None => (in_stats.filter(|it| *it > 0), "is evicted or blocks the producers"),
+        };
+        limits.extend(limit.map(|limit| format!("a backlog above {limit} {unit} {effect}")));
     }
     if !limits.is_empty() {
         let limits = limits.join(", and ");
         return warning(format!("{limits}; size the quota for the history and for an outage"));
     }
-    match by_size {
-        Some(_) => ok("no quota"),
-        None => hidden_default("quota by size", "backlogQuotaDefaultLimitBytes"),
+    match by_size.is_some() || bytes.is_some() {
+        true => ok("no quota"),
+        false => hidden_default("quota by size", "backlogQuotaDefaultLimitBytes"),
     }
 }
 

@@ -132,7 +132,9 @@ impl PulsarRemote {
     /// Checks whether the remote limits the backlog that the copies make.
     #[doc(hidden)]
     pub async fn check_quota(&self, topic: &str) -> Checked {
-        let outcome = grade(self.policies(topic).quotas().await, judge::quotas);
+        let stats = self.cluster.admin().stats(topic).await.ok();
+        let outcome =
+            grade(self.policies(topic).quotas().await, |it| judge::quotas(it, stats.as_ref()));
         Checked::new(Some(topic), "backlog-quota", outcome)
     }
 

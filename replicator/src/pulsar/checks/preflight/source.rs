@@ -23,13 +23,17 @@ impl PulsarSource {
             findings.push(checked("source-subscriptions", warning(detail)));
         }
         let policies = self.admin().policies(topic).latest();
+        let stats = self.admin().stats(topic).await.ok();
         findings.extend([
             checked(
                 "source-entry-filters",
                 grade(policies.entry_filters().await, judge::source_filters),
             ),
             checked("source-ttl", grade(policies.ttl_seconds().await, judge::source_ttl)),
-            checked("source-backlog-quota", grade(policies.quotas().await, judge::quotas)),
+            checked(
+                "source-backlog-quota",
+                grade(policies.quotas().await, |it| judge::quotas(it, stats.as_ref())),
+            ),
             checked(
                 "source-subscription-expiry",
                 grade(policies.subscription_expiry_minutes().await, judge::source_expiry),

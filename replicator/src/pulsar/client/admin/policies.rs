@@ -154,19 +154,15 @@ impl<'a> EffectivePolicies<'a> {
     /// With `applied=true`, a broker considers either the local or the global topic policy.
     async fn through_topic(self, name: &str) -> Result<Value, AdminError> {
         let path = topic_resource(self.topic, name)?;
-        let applied = format!("{path}?applied=true&isGlobal=true");
         let local = self.admin.get(&path).await?;
-        if local.is_null() || local == "UNDEFINED" {
-            return self.admin.get(&applied).await;
-        }
         if name != QUOTAS {
-            return Ok(local);
-        }
-        let defaults = self.admin.default_policy(name).await?;
-        if defaults.is_null() {
-            return Ok(merge_quotas(&[self.admin.get(&applied).await?, local]));
+            return match local.is_null() || local == "UNDEFINED" {
+                true => self.admin.get(&format!("{path}?applied=true&isGlobal=true")).await,
+                false => Ok(local),
+            };
         }
         // Asking for the applied quotas makes a broker add its defaults to the namespace's policies.
+        let defaults = self.admin.default_policy(name).await?;
         let namespace = self.of_namespace(name).await?;
         let global = self.admin.get(&format!("{path}?isGlobal=true")).await?;
         Ok(merge_quotas(&[defaults, namespace, global, local]))
