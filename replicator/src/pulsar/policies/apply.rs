@@ -65,7 +65,7 @@ impl Policies {
                 policies: self,
                 resource,
                 rules,
-                source: source.clone(),
+                source: table::for_current_brokers(source.clone()),
                 remote: Settings::new(),
                 marker: Marker::new(),
                 findings: Vec::new(),
@@ -130,7 +130,10 @@ impl Change<'_> {
         let state = self.policies.state(self.resource, self.rules.permissions, None).await;
         let is_wanted = |name: &str, value: &Value| self.source.get(name) == Some(value);
         let state = state?;
-        Ok(state.map(|it| State { settings: it.with_defaults(is_wanted), ..it }))
+        Ok(state.map(|it| State {
+            settings: table::for_current_brokers(it.with_defaults(is_wanted)),
+            ..it
+        }))
     }
 
     /// Behind a load balancer, the next broker may show a write a little later.

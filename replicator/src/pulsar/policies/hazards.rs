@@ -129,11 +129,6 @@ impl Policies {
         let cause = match setting {
             "persistence" => return self.bookie_shortage(resource, value).await,
             "resourcegroup" => return self.obstacle(resource, (setting, value)).await,
-            "retention"
-                if (value["retentionTimeInMinutes"] == 0) != (value["retentionSizeInMB"] == 0) =>
-            {
-                "only one of its two limits is 0, which current brokers refuse; correct it at the source"
-            }
             "retention" if self.is_below_default_quota(value).await? => {
                 "it is below the default backlog quota of the remote's brokers; lower \
                  backlogQuotaDefaultLimitGB there, or set a larger retention"

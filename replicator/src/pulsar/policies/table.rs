@@ -211,6 +211,20 @@ fn flatten(document: &Value, field_of: fn(&Row) -> &str) -> Settings {
     settings
 }
 
+/// Replaces the values that only old brokers accept by what they meant there.
+pub(super) fn for_current_brokers(mut settings: Settings) -> Settings {
+    if let Some(Value::Object(retention)) = settings.get_mut(RETENTION) {
+        // A broker deletes a ledger that exceeds either limit, and any negative limit is none.
+        let keeps_nothing = retention.values().any(|limit| limit == 0);
+        for limit in retention.values_mut() {
+            if let Some(number) = limit.as_i64() {
+                *limit = if keeps_nothing { 0 } else { number.max(-1) }.into();
+            }
+        }
+    }
+    settings
+}
+
 /// The quotas that a broker has by default. `configured` is null if the role may not read them.
 pub(super) fn default_quotas(configured: &Value) -> Settings {
     let unlimited = json!({"limit": -1, "policy": "producer_request_hold"});
@@ -345,6 +359,21 @@ mod tests {
             ]
         );
         assert!(!json!(settings).to_string().contains("hunter2"));
+    }
+
+    #[test]
+    fn retention_of_an_old_broker_keeps_its_meaning() {
+        let with = |[time, size]: [i64; 2]| {
+            Settings::from([(
+                RETENTION.into(),
+                json!({"retentionTimeInMinutes": time, "retentionSizeInMB": size}),
+            )])
+        };
+        for (old, new) in
+            [([60, 0], [0, 0]), ([0, -1], [0, 0]), ([-5, 9], [-1, 9]), ([60, -1], [60, -1])]
+        {
+            assert_eq!(for_current_brokers(with(old)), with(new));
+        }
     }
 
     #[test]
