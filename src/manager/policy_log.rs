@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use georepl_replicator::pulsar::policies::{PolicyFinding, PolicyOutcome, Recent, Resource};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::NOTICES;
 use crate::error::Error;
@@ -14,6 +15,8 @@ pub(super) type Pair = (Resource, Resource);
 #[derive(Default)]
 pub(super) struct PolicyLog {
     pub(super) syncs: Recent<Pair, Result<(), Error>>,
+    /// By namespace, a time at which the remote had one of its topics.
+    pub(super) populated: Recent<Pair, Instant>,
     findings: Mutex<BTreeMap<Pair, Vec<PolicyFinding>>>,
 }
 

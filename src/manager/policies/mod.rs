@@ -96,6 +96,17 @@ impl<'a> PolicySync<'a> {
                 return Err(failure(&finding));
             }
         }
+        // Most roles see the brokers' defaults only through a topic, and a looser policy must not wait.
+        let namespace = &pairs[0];
+        if self.log.of(namespace).iter().any(|it| it.outcome == PolicyOutcome::Waiting) {
+            let since = self
+                .log
+                .populated
+                .get(namespace.clone(), self.since, async |_| Instant::now())
+                .await;
+            let again = async |_| self.copy(namespace, &Settings::new()).await;
+            Box::pin(self.log.syncs.get(namespace.clone(), since, again)).await?;
+        }
         // A partition's other settings follow its subscriptions and its entries.
         let (here, there) = &pairs[2];
         match self.remote.pulsar() {

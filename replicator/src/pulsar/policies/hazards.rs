@@ -55,44 +55,6 @@ impl Policies {
         Ok(harm.map(|it| format!("in {partition} at the remote, {it}")))
     }
 
-    /// Whether the value protects the copies from a stricter one that applies to the resource now.
-    pub(super) async fn is_relief(
-        &self,
-        resource: &Resource,
-        (setting, value): (&str, &Value),
-        own: Option<&Value>,
-    ) -> Result<bool, PulsarError> {
-        let Some(wanted) = limit(setting, value) else { return Ok(false) };
-        let evicts = |quota: &Value| quota["policy"] == "consumer_backlog_eviction";
-        let relieves = |current: &Value| {
-            limit(setting, current).is_some_and(|it| it < wanted)
-                && (evicts(current) || !evicts(value))
-        };
-        if own.is_some() || setting == "maxTopicsPerNamespace" {
-            return Ok(own.is_some_and(relieves));
-        }
-        let (admin, (head, kind)) = (self.admin(), split(setting));
-        let name = if kind.is_empty() { head } else { QUOTAS };
-        let mut current = match resource {
-            Resource::Namespace(_) => admin.default_policy(name).await?,
-            _ => admin
-                .policies(resource.name())
-                .raw(name)
-                .await?
-                .allowed()?
-                .if_set()
-                .unwrap_or_default(),
-        };
-        // Other roles than a superuser see the brokers' default only through a topic.
-        if let (Resource::Namespace(namespace), Value::Null, "") = (resource, &current, kind)
-            && let Some(topic) = self.partitions(namespace).await?.first()
-        {
-            current =
-                admin.policies(topic).raw(name).await?.allowed()?.if_set().unwrap_or_default();
-        }
-        Ok(relieves(if kind.is_empty() { &current } else { &current[kind] }))
-    }
-
     /// Why the remote would refuse a waiting policy, as far as that shows without writing it.
     pub(super) async fn obstacle(
         &self,

@@ -7,6 +7,7 @@ mod hazards;
 mod plan;
 mod provenance;
 mod read;
+mod relief;
 mod table;
 mod write;
 

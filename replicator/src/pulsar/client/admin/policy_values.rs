@@ -87,7 +87,7 @@ impl Quota {
 }
 
 impl Inactivity {
-    pub(super) fn parse(policy: &Value) -> Option<Self> {
+    pub(crate) fn parse(policy: &Value) -> Option<Self> {
         Some(Self {
             deletes: policy["deleteWhileInactive"].as_bool()?,
             after_seconds: policy["maxInactiveDurationSeconds"].as_i64()?.max(0).cast_unsigned(),
