@@ -90,10 +90,12 @@ fn difference(finding: &PolicyFinding) -> Checked {
     } else {
         format!(" (source: {here}, remote: {there})")
     };
+    let blocks = matches!(outcome, PolicyOutcome::Held | PolicyOutcome::Unsupported);
+    let effect = if blocks { "; until then, cutover answers NO-GO" } else { "" };
     Checked::new(
         Some(resource),
         "policies",
-        (grade, format!("{}{values}: {detail}", setting.escape_debug())),
+        (grade, format!("{}{values}: {detail}{effect}", setting.escape_debug())),
     )
 }
 

@@ -207,7 +207,7 @@ impl LastSync<'_> {
             return Ok(None);
         }
         let settings = self.remote.admin().broker_settings().await?;
-        Ok(limits::exceeded(cursor, &settings))
+        Ok(limits::exceeded(cursor, &settings, self.remote.admin().stores_ack_bitmaps().await?))
     }
 
     fn count(

@@ -5,27 +5,35 @@ use crate::pulsar::client::admin::BrokerSettings;
 
 const RANGES: &str = "managedLedgerMaxUnackedRangesToPersist";
 const RANGES_IN_METADATA: &str = "managedLedgerMaxUnackedRangesToPersistInMetadataStore";
-const AS_BITMAPS: &str = "managedLedgerPersistIndividualAckAsLongArray";
 
-/// Names the setting that is too low. It assumes the defaults if the role may not read the settings.
-pub(super) fn exceeded(cursor: &Acked, settings: &BrokerSettings) -> Option<String> {
+/// Names the setting that is too low. A hidden one may be too low once the cursor exceeds the value that
+/// every supported release ships with.
+pub(super) fn exceeded(
+    cursor: &Acked,
+    settings: &BrokerSettings,
+    as_bitmaps: bool,
+) -> Option<String> {
     let limit =
         |name, default| settings.number(name).map_or(default, |it| it.max(0).cast_unsigned());
     let last_ledger = cursor.ranges.last()?.end.ledger;
     let mut needed = cursor.ranges.len() as u64;
     // In the cursor's ledger, the broker counts entries against the limit, and then drops whole ledgers.
-    if needed > limit(RANGES_IN_METADATA, 1_000) && settings.text(AS_BITMAPS) != Some("false") {
+    if needed > limit(RANGES_IN_METADATA, 1_000) && as_bitmaps {
         let earlier = cursor.ranges.iter().filter(|range| range.end.ledger < last_ledger);
         needed =
             needed.max(earlier.map(|it| it.end.entries.saturating_sub(it.start.entries)).sum());
     }
     let stored = limit(RANGES, 10_000);
-    let origin = if settings.number(RANGES).is_some() { "" } else { " by default" };
-    (needed > stored).then(|| {
-        format!(
+    (needed > stored).then(|| match settings.number(RANGES) {
+        Some(_) => format!(
             "the remote would forget acknowledgements at its next unload, because {RANGES} is \
-             {stored}{origin}; raise that to {needed}, or consume the oldest messages at the source"
-        )
+             {stored}; raise that to {needed}, or consume the oldest messages at the source"
+        ),
+        None => format!(
+            "the remote forgets acknowledgements at its next unload unless {RANGES} is at least \
+             {needed}, which only a superuser can see; consume the oldest messages at the source, \
+             or accept this if the remote's operator confirms that value"
+        ),
     })
 }
 
@@ -55,13 +63,16 @@ mod tests {
         for (holes, per_ledger, settings, is_exceeded) in [
             (1_100, 250, json!({}), true),
             (1_100, 250, json!({ RANGES: "200000" }), false),
-            (1_100, 250, json!({ AS_BITMAPS: "false" }), false),
             (1_100, 2_500, json!({}), false),
             (1_000, 250, json!({}), false),
             (11, 250, json!({ RANGES: "10" }), true),
         ] {
-            let found = exceeded(&cursor(holes, per_ledger), &BrokerSettings(settings));
+            let found = exceeded(&cursor(holes, per_ledger), &BrokerSettings(settings), true);
             assert_eq!(found.is_some(), is_exceeded, "{holes} holes, {per_ledger} per ledger");
         }
+        let hidden =
+            |as_bitmaps| exceeded(&cursor(1_100, 250), &BrokerSettings(json!(null)), as_bitmaps);
+        assert_eq!(hidden(false), None);
+        assert!(hidden(true).unwrap().contains("only a superuser"));
     }
 }

@@ -1,21 +1,22 @@
 //! What a policy would do at the remote, before it is written.
 
-use hyper::{Method, StatusCode};
 use serde_json::Value;
 
-use super::table::{default_quotas, split};
+use super::table::{default_quotas, path_below_topic, split};
 use super::{Policies, Resource};
 use crate::message::unix_time_ms;
 use crate::pulsar::PulsarError;
 use crate::pulsar::checks::retention::Limit;
 use crate::pulsar::client::admin::{
-    COMPACTION_CURSOR, QUOTAS, TopicStats, escaped, found, offered, permitted,
+    COMPACTION_CURSOR, QUOTAS, TopicStats, escaped, found, offered, permitted, rules_out_policy,
 };
 
 /// The setting that deletes idle subscriptions.
 pub const EXPIRY: &str = "subscriptionExpirationTime";
 pub(super) const NO_TOPIC_POLICIES: &str =
     "the remote does not support it; check topicLevelPoliciesEnabled and its version";
+pub(super) const NEEDS_SUPERUSER: &str =
+    "the role may not set it; have a superuser set it at the remote";
 
 /// How a backlog at the remote relates to a limit that comes from the source.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,30 +56,44 @@ impl Policies {
         Ok(harm.map(|it| format!("in {partition} at the remote, {it}")))
     }
 
-    /// Why the remote would refuse a waiting policy, as far as that shows without writing it.
+    /// Why the remote would refuse a policy, as far as that shows without writing it.
     pub(super) async fn obstacle(
         &self,
         resource: &Resource,
         (setting, value): (&str, &Value),
     ) -> Result<Option<String>, PulsarError> {
-        let (path, refusal, why) = match (resource, value.as_str()) {
-            (Resource::Topic(_), _) => (
-                format!("{}/retention", resource.path()?),
-                StatusCode::METHOD_NOT_ALLOWED,
-                NO_TOPIC_POLICIES,
-            ),
-            (_, Some(group)) if setting == "resourcegroup" => (
-                format!("resourcegroups/{}", escaped(group)),
-                StatusCode::NOT_FOUND,
-                "the remote lacks the resource group; create it there",
-            ),
+        let admin = self.admin();
+        let why = match (resource, setting) {
+            (Resource::Namespace(_), _) if !admin.may_set(setting).await? => NEEDS_SUPERUSER,
+            (_, "resourcegroup") => {
+                let path =
+                    format!("resourcegroups/{}", escaped(value.as_str().unwrap_or_default()));
+                match permitted(admin.find(&path).await)? {
+                    Some(Some(_)) => return Ok(None),
+                    Some(None) => "the remote lacks the resource group; create it there",
+                    None => {
+                        "the role cannot see whether the remote has the resource group; set it there yourself"
+                    }
+                }
+            }
+            (_, "maxMessageSize") if value.as_u64() > Some(self.message_bytes_max().await?) => {
+                "it exceeds the maxMessageSize of the remote's brokers; set a smaller one there"
+            }
+            (Resource::Topic(topic), _) if let Some(path) = path_below_topic(setting) => {
+                match permitted(admin.get(&format!("{}/{path}", resource.path()?)).await) {
+                    Err(error) if rules_out_policy(&error) => {}
+                    response => return Ok(response.map(|_| None)?),
+                }
+                // A comparison also covers the topics that a run would create.
+                return Ok(admin.partitions(topic).await?.map(|_| NO_TOPIC_POLICIES.into()));
+            }
             _ => return Ok(None),
         };
-        match self.admin().request(Method::GET, &path, &Value::Null).await? {
-            reply if reply.status == refusal => Ok(Some(why.into())),
-            // Only a superuser may read a resource group.
-            reply => Ok(permitted(reply.ok()).map(|_| None)?),
-        }
+        Ok(Some(why.into()))
+    }
+
+    async fn message_bytes_max(&self) -> Result<u64, PulsarError> {
+        Ok(self.cluster.entrance(&self.cluster.service).await?.message_bytes_max as u64)
     }
 
     /// Why the remote cannot take a value, as far as that shows without writing it.
@@ -90,12 +105,11 @@ impl Policies {
     ) -> Result<Option<String>, PulsarError> {
         let cause = match setting {
             "persistence" => return self.bookie_shortage(resource, value).await,
-            "resourcegroup" => return self.obstacle(resource, (setting, value)).await,
             "retention" if self.is_below_default_quota(value).await? => {
                 "it is below the default backlog quota of the remote's brokers; lower \
                  backlogQuotaDefaultLimitGB there, or set a larger retention"
             }
-            _ => return Ok(None),
+            _ => return self.obstacle(resource, (setting, value)).await,
         };
         Ok(Some(cause.into()))
     }

@@ -184,12 +184,12 @@ impl PolicyFinding {
                 "waits for the cut-over, because it could delete or refuse the copies"
             }
             PolicyOutcome::ClusterSpecific => "not copied, because it is specific to the cluster",
+            PolicyOutcome::Kept if table::split(setting).0 == table::UNREADABLE => {
+                "the role may not read a tenant's admin roles, so the remote keeps its own; add those \
+                 that applications use"
+            }
             PolicyOutcome::Kept => {
                 "differs at the remote, and is left alone; give it the source's value there to let it follow"
-            }
-            PolicyOutcome::Unsupported if table::split(setting).0 == table::UNREADABLE => {
-                "not copied, because a role may not read the tenant's admin roles; use a superuser, or \
-                 compare them by hand"
             }
             PolicyOutcome::Unsupported => {
                 "not copied, because georepl does not know it; set it at the remote"

@@ -96,7 +96,8 @@ pub(super) fn plan(
         let outcome = match kind {
             _ if [table::HISTORY, table::DEFAULT_RETENTION].contains(&&**name) => continue,
             Kind::Permission if !rules.permissions || is_unread(name) => continue,
-            _ if split(name).0 == UNREADABLE => PolicyOutcome::Unsupported,
+            // The remote's tenant has its own administrators.
+            _ if split(name).0 == UNREADABLE => PolicyOutcome::Kept,
             Kind::ClusterSpecific | Kind::Unsupported | Kind::OneWay
                 if wanted.is_none() || wanted == found =>
             {
@@ -203,10 +204,7 @@ mod tests {
         world.source.insert("tenantAdmin/ops".into(), true.into());
         world.sync(&rules);
         world.source = [("unreadable/tenantAdmin".into(), true.into())].into();
-        assert_eq!(
-            world.sync(&rules),
-            [("unreadable/tenantAdmin".into(), PolicyOutcome::Unsupported)]
-        );
+        assert_eq!(world.sync(&rules), [("unreadable/tenantAdmin".into(), PolicyOutcome::Kept)]);
         assert_eq!(json!(world.remote), json!({"tenantAdmin/ops": true}));
     }
 

@@ -141,6 +141,11 @@ pub(super) fn topic_policies() -> impl Iterator<Item = (&'static str, &'static s
     POLICIES.iter().map(|row| (row.2, row.3)).filter(|it| !it.0.is_empty())
 }
 
+/// The path of a policy below a topic.
+pub(super) fn path_below_topic(name: &str) -> Option<&'static str> {
+    POLICIES.get(rank(name)).map(|row| row.3)
+}
+
 /// A namespace stores these policies by cluster name.
 pub(super) fn is_per_cluster(name: &str) -> bool {
     kind(name) == Kind::Policy && name.ends_with("Rate")

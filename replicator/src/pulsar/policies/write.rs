@@ -3,7 +3,7 @@
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use super::hazards::NO_TOPIC_POLICIES;
+use super::hazards::{NEEDS_SUPERUSER, NO_TOPIC_POLICIES};
 use super::read::tenant_path;
 use super::table::{self, COMPACTED, Kind, TENANT_ADMIN, split};
 use super::{Policies, Resource};
@@ -40,8 +40,10 @@ impl Policies {
             _ => {}
         }
         for (method, path, body) in table::requests(resource, name, change) {
+            // The role has read the policies, so it administers the tenant already.
             let reply = self
                 .admin()
+                .if_denied(Some(NEEDS_SUPERUSER))
                 .request(method, &format!("{}/{path}", resource.path()?), &body)
                 .await?;
             if reply.status == StatusCode::METHOD_NOT_ALLOWED && table::kind(name) == Kind::Policy {
@@ -63,7 +65,10 @@ impl Policies {
         roles.retain(|it| it != role);
         roles.extend(is_admin.then(|| role.into()));
         tenant["adminRoles"] = roles.into();
-        self.admin().call(Method::POST, &tenant_path(namespace), &tenant).await?;
+        self.admin()
+            .if_denied(Some(NEEDS_SUPERUSER))
+            .call(Method::POST, &tenant_path(namespace), &tenant)
+            .await?;
         Ok(())
     }
 

@@ -68,8 +68,8 @@ impl PulsarRemote {
         Checked::new(Some(topic), "retention", outcome)
     }
 
-    /// Checks whether a seek by time finds a copy, which is older than its ledger. `None` if the role may
-    /// not read the brokers' settings, or if they have no such setting.
+    /// Checks whether a seek by time finds a copy, which is older than its ledger. `None` if the brokers
+    /// have no such setting.
     #[doc(hidden)]
     pub async fn check_seek_by_time(&self) -> Option<Checked> {
         const SKEW: &str = "managedLedgerCursorResetLedgerCloseTimestampMaxClockSkewMillis";
@@ -77,8 +77,9 @@ impl PulsarRemote {
             Ok(settings) => settings,
             Err(error) => return Some(Checked::new(None, "seek-by-time", unknown(error))),
         };
-        let outcome = match settings.number(SKEW)? {
-            ..0 => ok("a seek by time searches all ledgers"),
+        let outcome = match settings.number(SKEW) {
+            None if !settings.is_hidden() => return None,
+            Some(..0) => ok("a seek by time searches all ledgers"),
             _ => warning(format!(
                 "a seek by time at the remote can stop too early among the copies, and repeat them; if \
                  applications seek, set {SKEW}=-1 there"
@@ -180,13 +181,19 @@ impl PulsarRemote {
         let here = schema_strategy(source.0.admin().policies(source.1));
         let there = schema_strategy(self.policies(topic));
         let outcome = match tokio::try_join!(here, there) {
-            Ok((here, there)) if here == there || there == "ALWAYS_COMPATIBLE" => {
+            Ok((here, Some(there)))
+                if here.as_ref() == Some(&there) || there == "ALWAYS_COMPATIBLE" =>
+            {
                 ok(format!("the remote's compatibility strategy is {there}"))
             }
-            Ok((here, there)) => warning(format!(
+            Ok((Some(here), Some(there))) => warning(format!(
                 "the compatibility strategy is {here} at the source and {there} at the remote, which \
                  may reject a version; give both the same"
             )),
+            Ok(_) => warning(
+                "a role cannot see its brokers' compatibility strategy, so the remote may reject a \
+                 version; give both namespaces the same",
+            ),
             Err(error) => unknown(error),
         };
         Checked::new(Some(topic), "schema", outcome)
@@ -197,10 +204,8 @@ impl PulsarRemote {
     }
 }
 
-async fn schema_strategy(policies: EffectivePolicies<'_>) -> Result<String, AdminError> {
-    let strategy = policies.schema_strategy().await?.allowed()?.if_set();
-    // The brokers' default.
-    Ok(strategy.unwrap_or_else(|| "FULL".into()))
+async fn schema_strategy(policies: EffectivePolicies<'_>) -> Result<Option<String>, AdminError> {
+    Ok(policies.schema_strategy().await?.allowed()?.if_set())
 }
 
 async fn message_bytes_max(policies: EffectivePolicies<'_>) -> Option<usize> {

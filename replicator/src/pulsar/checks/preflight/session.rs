@@ -235,10 +235,7 @@ impl Check<'_> {
         let [tenant, namespace, _] = topic_parts(topic)?;
         let updates =
             admin.get(&format!("namespaces/{tenant}/{namespace}/isAllowAutoUpdateSchema")).await?;
-        // Pulsar 5 exempts replicators, unless the namespace has a further policy.
-        let exempts =
-            broker.server_version.trim_start_matches(|c: char| !c.is_ascii_digit()) >= "5";
-        if updates == false && !exempts {
+        if updates == false && !admin.lets_replicators_add_schemas().await? {
             return Ok(Some(
                 "the namespace disables schema auto-update (isAllowAutoUpdateSchema)".into(),
             ));

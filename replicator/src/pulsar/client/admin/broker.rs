@@ -23,6 +23,14 @@ pub(crate) struct BrokerSettings(pub(crate) Value);
 struct PayloadProcessors(Recent<String, Result<Option<bool>, AdminError>>);
 
 impl BrokerSettings {
+    pub(crate) fn is_hidden(&self) -> bool {
+        self.0.is_null()
+    }
+
+    pub(crate) fn flag(&self, key: &str) -> Option<bool> {
+        self.text(key)?.parse().ok()
+    }
+
     pub(crate) fn text(&self, key: &str) -> Option<&str> {
         self.0[key].as_str()
     }
@@ -59,6 +67,7 @@ impl BrokerSettings {
                 "retentionTimeInMinutes": self.number("defaultRetentionTimeInMinutes")?,
                 "retentionSizeInMB": self.number("defaultRetentionSizeInMB"),
             }),
+            "schemaCompatibilityStrategy" => self.text(name)?.into(),
             "subscriptionExpirationTime" => {
                 self.number("subscriptionExpirationTimeMinutes")?.into()
             }

@@ -144,6 +144,25 @@ impl Admin<'_> {
         Ok(!self.release().await?.is_before([3, 0, 0]))
     }
 
+    /// Whether a role that administers the tenant may set this policy of a namespace.
+    pub(crate) async fn may_set(self, policy: &str) -> Result<bool, AdminError> {
+        Ok(policy != "delayedDelivery" || !self.broker_settings().await?.is_hidden())
+    }
+
+    /// Whether cursors store their individual acknowledgements as bitmaps. For a role that cannot read
+    /// the setting, it is how the cluster's own release ships.
+    pub(crate) async fn stores_ack_bitmaps(self) -> Result<bool, AdminError> {
+        match self.broker_settings().await?.flag("managedLedgerPersistIndividualAckAsLongArray") {
+            Some(is_set) => Ok(is_set),
+            None => Ok(!self.release().await?.is_before([4, 1, 0])),
+        }
+    }
+
+    /// Pulsar 5 exempts replicators from `isAllowAutoUpdateSchema`, unless the namespace has a further policy.
+    pub(crate) async fn lets_replicators_add_schemas(self) -> Result<bool, AdminError> {
+        Ok(!self.release().await?.is_before([5, 0, 0]))
+    }
+
     /// Fails for a release that cannot store an anchor's record.
     pub(crate) async fn require_source(self) -> Result<(), AdminError> {
         if self.release().await?.is_before([2, 10, 1]) {

@@ -156,7 +156,7 @@ impl<'a> EffectivePolicies<'a> {
         let path = topic_resource(self.topic, name)?;
         let local = self.admin.get(&path).await?;
         if name != QUOTAS {
-            return match local.is_null() || local == "UNDEFINED" {
+            return match is_unset(&local) {
                 true => self.admin.get(&format!("{path}?applied=true&isGlobal=true")).await,
                 false => Ok(local),
             };
@@ -170,7 +170,7 @@ impl<'a> EffectivePolicies<'a> {
 
     async fn through_namespace(self, name: &str) -> Result<Policy<Value>, AdminError> {
         let value = match self.of_namespace(name).await? {
-            Value::Null => self.admin.default_policy(name).await?,
+            unset if is_unset(&unset) => self.admin.default_policy(name).await?,
             quotas if name == QUOTAS => {
                 merge_quotas(&[self.admin.default_policy(name).await?, quotas])
             }
@@ -192,6 +192,10 @@ impl<'a> EffectivePolicies<'a> {
 /// The resource does not exist, the broker is too old for this policy, or topic policies are disabled.
 pub(crate) fn rules_out_policy(error: &AdminError) -> bool {
     error.has_status(StatusCode::NOT_FOUND) || error.has_status(StatusCode::METHOD_NOT_ALLOWED)
+}
+
+fn is_unset(value: &Value) -> bool {
+    value.is_null() || value == "UNDEFINED"
 }
 
 /// Takes each kind of quota from the last level that has it.
