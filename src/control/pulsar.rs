@@ -107,6 +107,6 @@ pub(super) async fn check(
     admin.check_renamed(&client(admin, to, &names)?, to.name(), &names, topics).await
 }
 
-fn client(admin: &Admin, to: &Pulsar, names: &NameMap) -> Result<PulsarRemote, Error> {
+pub(super) fn client(admin: &Admin, to: &Pulsar, names: &NameMap) -> Result<PulsarRemote, Error> {
     to.remote(Some(names.schemas(admin.manager().schemas())))
 }

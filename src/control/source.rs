@@ -3,13 +3,16 @@
 use georepl::Error;
 use georepl::admin::{Admin, Cutover, CutoverOptions, PolicyFinding, PolicyOutcome};
 use georepl::manager::NameMap;
-use georepl::replicator::pulsar::Grade;
+use georepl::replicator::pulsar::__private::{Lockout, lockouts};
 use georepl::replicator::pulsar::source::Checked;
+use georepl::replicator::pulsar::{Grade, PulsarRemote, PulsarSource};
 
 use super::protocol::{Command, CutoverRequest, PolicyFlags, Run};
 use super::pulsar;
 use super::request::{PROGRESS_INTERVAL, ProgressSender, report};
 use crate::config::Pulsar;
+
+const BLOCKS: &str = "; until then, cutover answers NO-GO";
 
 /// Refuses a command that needs a region.
 pub(super) fn admit(admin: &Admin, command: &Command) -> Result<(), Error> {
@@ -60,6 +63,10 @@ pub(super) async fn check(
             let equal = (Grade::Ok, "the remote has the source's policies".into());
             findings.extend(differences.is_empty().then(|| Checked::new(None, "policies", equal)));
         }
+        if to.has_admin() && !policies.permissions {
+            let client = pulsar::client(admin, to, names)?;
+            findings.extend(Box::pin(check_grants(source, &client, names, &topics)).await);
+        }
         let is_missing = |topic: &String| {
             let mut missing = differences.iter().filter(|it| it.setting == "namespace");
             missing.any(|it| topic.starts_with(&format!("persistent://{}/", it.resource)))
@@ -74,6 +81,26 @@ pub(super) async fn check(
     }
     findings.sort_by(|a, b| a.topic.cmp(&b.topic));
     Ok(findings)
+}
+
+/// A missing grant is a warning, because the replication works without it.
+async fn check_grants(
+    source: &PulsarSource,
+    remote: &PulsarRemote,
+    names: &NameMap,
+    topics: &[String],
+) -> Vec<Checked> {
+    let warning = |namespace: Option<&str>, detail| {
+        Checked::new(namespace, "permissions", (Grade::Warning, detail))
+    };
+    let pairs = Vec::from_iter(topics.iter().map(|topic| [topic.clone(), names.apply(topic)]));
+    let describe = |Lockout { namespace, is_certain, detail }| {
+        warning(Some(&namespace), if is_certain { detail + BLOCKS } else { detail })
+    };
+    match lockouts(source, remote, &pairs).await {
+        Ok(found) => found.into_iter().map(describe).collect(),
+        Err(error) => vec![warning(None, format!("cannot compare the grants: {error}"))],
+    }
 }
 
 fn difference(finding: &PolicyFinding) -> Checked {
@@ -91,7 +118,7 @@ fn difference(finding: &PolicyFinding) -> Checked {
         format!(" (source: {here}, remote: {there})")
     };
     let blocks = matches!(outcome, PolicyOutcome::Held | PolicyOutcome::Unsupported);
-    let effect = if blocks { "; until then, cutover answers NO-GO" } else { "" };
+    let effect = if blocks { BLOCKS } else { "" };
     Checked::new(
         Some(resource),
         "policies",

@@ -2,6 +2,7 @@
 
 use georepl_cursor::Place;
 
+pub use super::checks::grants::{Lockout, lockouts};
 use super::source::Machine;
 use super::{PulsarError, PulsarSource};
 

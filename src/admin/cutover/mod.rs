@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use georepl_replicator::pulsar::__private::require_termination;
+use georepl_replicator::pulsar::__private::{Lockout, lockouts, require_termination};
 use georepl_replicator::pulsar::Grade;
 use georepl_replicator::pulsar::policies::{PolicyFinding, PolicyOutcome};
 use parking_lot::Mutex;
@@ -93,6 +93,29 @@ impl Found<'_> {
 
     fn is_go(&self, accepted: &[BlockerReason]) -> bool {
         self.blockers(accepted).iter().all(|it| it.accepted)
+    }
+
+    /// For the partitions whose grants are not copied. The policies' findings cover the others.
+    async fn compare_grants(&mut self, run: &Run<'_>) -> Result<(), Error> {
+        let mut topics = Vec::new();
+        for Partition { facts, verdict } in &self.partitions {
+            if !verdict.is_excluded && !run.flags_of(&facts.topic).permissions {
+                topics.push([facts.topic.clone(), facts.remote_topic.clone()]);
+            }
+        }
+        for Lockout { namespace, is_certain, detail } in
+            lockouts(run.source, run.client, &topics).boxed().await?
+        {
+            match is_certain {
+                true => self.blockers.push(Blocker::new(
+                    BlockerReason::Policies,
+                    Some(&namespace),
+                    detail,
+                )),
+                false => self.warnings.push(format!("{namespace}: {detail}")),
+            }
+        }
+        Ok(())
     }
 
     /// Applies the waiting policies, unless something blocks.
@@ -295,6 +318,7 @@ impl Admin {
             found.warnings.push(defaults.detail);
         }
         self.carry_policies(run, topics, found).await;
+        found.compare_grants(run).await?;
         if !run.options.consumers_only {
             let left_behind = unselected::left_behind(run, &names, &found.policies()).await?;
             found.warnings.extend(left_behind);

@@ -22,6 +22,7 @@ mod transport;
 
 use futures::future::BoxFuture;
 use hyper::Method;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::sync::Semaphore;
 
@@ -85,6 +86,11 @@ impl<'a> Admin<'a> {
     /// As [`get`](Self::get), and `None` if the resource does not exist.
     pub(crate) async fn find(self, path: &str) -> Result<Option<Value>, AdminError> {
         found(self.get(path).await)
+    }
+
+    /// As [`get`](Self::get), for a response that must have these fields.
+    pub(crate) async fn read<T: DeserializeOwned>(self, path: &str) -> Result<T, AdminError> {
+        self.request(Method::GET, path, &Value::Null).await?.parse()
     }
 
     pub(crate) async fn names(self, path: &str) -> Result<Vec<String>, AdminError> {

@@ -144,7 +144,7 @@ impl Admin<'_> {
     /// The cursors in the metadata store, which are the durable ones.
     pub(crate) async fn stored_cursors(self, topic: &str) -> Result<Vec<String>, AdminError> {
         let path = topic_resource(topic, "internal-info")?;
-        let stored: StoredTopic = self.request(Method::GET, &path, &Value::Null).await?.parse()?;
+        let stored: StoredTopic = self.read(&path).await?;
         Ok(stored.cursors.keys().map(|name| cursor_name(name)).collect())
     }
 }

@@ -1,9 +1,7 @@
 //! Finds a topic's open transactions.
 
-use hyper::Method;
 use parking_lot::Mutex;
 use serde::Deserialize;
-use serde_json::Value;
 use tokio::time::Instant;
 
 use super::paths::{TRANSACTIONS, escaped, topic_path};
@@ -59,7 +57,7 @@ impl Admin<'_> {
         if disabled.0.lock().is_some_and(|time| time.elapsed() < SHARED_TIME) {
             return Ok(0);
         }
-        let stats = match self.request(Method::GET, path, &Value::Null).await?.parse::<Stats>() {
+        let stats = match self.read::<Stats>(path).await {
             Err(error) if error.says(Phrase::TransactionsDisabled) => {
                 *disabled.0.lock() = Some(Instant::now());
                 return Ok(0);
