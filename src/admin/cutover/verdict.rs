@@ -397,7 +397,10 @@ impl Judge<'_> {
         if repeated_batches > 0 {
             let remedy = match self.request.is_dry {
                 true => "a run without --dry-run carries those acknowledgements",
-                false => "set acknowledgmentAtBatchIndexLevelEnabled=true in the remote's brokers",
+                false => {
+                    "consume those batches at the source, or have \
+                     acknowledgmentAtBatchIndexLevelEnabled=true set in the remote's brokers"
+                }
             };
             repeats.push(format!(
                 "the remote would deliver {repeated_batches} batches with their acknowledged messages; {remedy}"

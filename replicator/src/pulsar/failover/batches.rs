@@ -53,6 +53,13 @@ pub(super) struct Inspection {
     remote_flow_ms: Option<u64>,
 }
 
+impl Inspection {
+    /// Whether it has found no partly acknowledged batch, and no consumer has come since.
+    pub(super) fn is_clean_at(&self, flow_ms: u64) -> bool {
+        self.partial_end == ORIGIN && flow_ms <= self.flow_ms
+    }
+}
+
 /// How the remote's batches differ from the source's.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Difference {
@@ -125,15 +132,8 @@ impl Backlog<'_> {
         let Some(stats) = source.stats().await?.subscriptions.remove(self.name) else {
             return Ok(None);
         };
-        let filters = source.admin().policies(&source.name).entry_filters().await?;
-        let Some(filtered) = source.admin().filtered(&stats).await? else {
-            let cause = "does not report what entry filters do, and one could consume the messages that it \
-                         keeps from georepl; consume the backlog at the source, or use a superuser";
-            return Err(source.admin().lacks(cause).await.into());
-        };
-        if filtered.examined > 0 || matches!(filters, Policy::Set(_)) {
-            let cause = "the source has an entry filter, which could consume the messages that it keeps from georepl";
-            return Err(PulsarError::Unfit(cause.into()));
+        if source.keeps_partial_acks().await? != Some(false) {
+            require_unfiltered(source, &stats).await?;
         }
         Ok(stats.consumers.iter().all(|consumer| consumer.is_georepl).then_some(stats))
     }
@@ -143,6 +143,9 @@ impl Backlog<'_> {
         source: &Topic,
         stats: &SubscriptionStats,
     ) -> Result<Parts, PulsarError> {
+        if source.keeps_partial_acks().await? == Some(false) {
+            return Ok(Parts::new());
+        }
         let mut end = self.runs.iter().map(|(_, source)| source.end).max().unwrap_or(ORIGIN);
         if let Some(inspection) = self.inspection.filter(|it| it.flow_ms == stats.flow_ms) {
             end = end.min(inspection.partial_end);
@@ -245,6 +248,20 @@ impl Backlog<'_> {
         }
         difference
     }
+}
+
+async fn require_unfiltered(source: &Topic, stats: &SubscriptionStats) -> Result<(), PulsarError> {
+    let filters = source.admin().policies(&source.name).entry_filters().await?;
+    let Some(filtered) = source.admin().filtered(stats).await? else {
+        let cause = "does not report what entry filters do, and one could consume the messages that it \
+                     keeps from georepl; consume the backlog at the source, or use a superuser";
+        return Err(source.admin().lacks(cause).await.into());
+    };
+    if filtered.examined > 0 || matches!(filters, Policy::Set(_)) {
+        let cause = "the source has an entry filter, which could consume the messages that it keeps from georepl";
+        return Err(PulsarError::Unfit(cause.into()));
+    }
+    Ok(())
 }
 
 /// Whether a batch has an open message that `other` lacks. Without a set, all its messages are open.

@@ -19,7 +19,7 @@ use super::topic::Topic;
 use crate::pulsar::PulsarError;
 use crate::pulsar::client::acked::Acked;
 use crate::pulsar::client::admin::readings::reusing;
-use crate::pulsar::client::admin::{AdminError, InternalStats};
+use crate::pulsar::client::admin::{AdminError, BATCH_INDEX_ACKS, InternalStats};
 use crate::pulsar::client::ledgers::ORIGIN;
 use crate::pulsar::wire::ServerError;
 
@@ -135,6 +135,11 @@ impl LastSync<'_> {
                 if !in_use.contains(name) {
                     settled.exceeded_limit = self.exceeded_limit(&positions.acked[name]).await?;
                 }
+                if self.may_leave_partial_acks(name, result, positions, in_use).await?
+                    && settled.exceeded_limit.is_none()
+                {
+                    settled.exceeded_limit = self.why_batches_repeat(source).await?;
+                }
                 settled.unread_batches = self.why_unreadable(source, name, result).await?;
             } else if !in_use.contains(name)
                 && let Some(backlog) = self.batched_backlog(name, result).await?
@@ -178,6 +183,39 @@ impl LastSync<'_> {
             }
         }
         inspections
+    }
+
+    /// Whether its consumer has stopped inside a batch, or may yet do so. An unload resets both the
+    /// time of its last request and those acknowledgements.
+    async fn may_leave_partial_acks(
+        &self,
+        name: &String,
+        result: &Synced,
+        positions: &Positions,
+        in_use: &[String],
+    ) -> Result<bool, PulsarError> {
+        if in_use.contains(name) {
+            return Ok(self.found.last_batch.is_some());
+        }
+        let is_clean = positions.flows.get(name).is_some_and(|&flow_ms| {
+            flow_ms == 0 || self.inspections.get(name).is_some_and(|it| it.is_clean_at(flow_ms))
+        });
+        Ok(!is_clean && self.batched_backlog(name, result).await?.is_some())
+    }
+
+    /// `None` if the remote keeps the acknowledgements of a part of a batch, or the source has none.
+    async fn why_batches_repeat(&self, source: &Topic) -> Result<Option<String>, PulsarError> {
+        let verb = match self.remote.keeps_partial_acks().await? {
+            Some(true) => return Ok(None),
+            _ if source.keeps_partial_acks().await? == Some(false) => return Ok(None),
+            Some(false) => "would",
+            None => "may",
+        };
+        Ok(Some(format!(
+            "if its consumer stops inside a batch, the remote {verb} deliver the acknowledged part \
+             again; have {BATCH_INDEX_ACKS}=true set in the remote's brokers, or stop the producers, \
+             let it catch up, and run cutover without --wait"
+        )))
     }
 
     async fn why_unreadable(

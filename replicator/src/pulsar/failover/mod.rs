@@ -17,6 +17,8 @@ mod report;
 mod clients;
 mod topic;
 
+mod batch_index;
+
 mod batches;
 mod compaction;
 mod subscriptions;

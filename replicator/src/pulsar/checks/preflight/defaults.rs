@@ -1,14 +1,14 @@
 //! What changes for the applications although every policy is copied.
 
 use super::judge::{ok, unknown, warning};
-use crate::pulsar::client::admin::{AdminError, BrokerSettings, found};
+use crate::pulsar::client::admin::{AdminError, BATCH_INDEX_ACKS, BrokerSettings, found};
 use crate::pulsar::client::error::one_line;
 use crate::pulsar::client::finding::Checked;
 use crate::pulsar::{PulsarRemote, PulsarSource};
 
 /// The broker settings that applications notice. The retention is copied as a policy.
 const NOTICED: [&str; 21] = [
-    "acknowledgmentAtBatchIndexLevelEnabled",
+    BATCH_INDEX_ACKS,
     "allowAutoSubscriptionCreation",
     "allowAutoTopicCreation",
     "allowAutoTopicCreationType",
@@ -47,8 +47,8 @@ impl PulsarRemote {
         let outcome = match settings.map(|(ours, theirs)| differences(&ours, &theirs)) {
             Err(error) => unknown(error),
             Ok(None) => warning(
-                "the brokers' defaults, such as deduplication and the TTL, were not compared, \
-                 because only a superuser may read them",
+                "the brokers' defaults, such as deduplication, the TTL and batch-index \
+                 acknowledgements, were not compared, because only a superuser may read them",
             ),
             Ok(Some(found)) if found.is_empty() => ok("the brokers have the same defaults"),
             Ok(Some(found)) => warning(format!(
@@ -106,7 +106,10 @@ fn differences(source: &BrokerSettings, remote: &BrokerSettings) -> Option<Vec<S
         if let Some((ours, theirs)) = ours.zip(theirs)
             && ours != theirs
         {
-            found.push(format!("{name} is {ours} at the source and {theirs} at the remote"));
+            let blocks = name == BATCH_INDEX_ACKS && ours == "true";
+            let effect = if blocks { ", which blocks the cut-over of batched topics" } else { "" };
+            found
+                .push(format!("{name} is {ours} at the source and {theirs} at the remote{effect}"));
         }
     }
     Some(found)

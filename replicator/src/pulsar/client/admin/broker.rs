@@ -13,6 +13,8 @@ use super::topics::SHARED_TIME;
 use super::transport::Transport;
 use crate::pulsar::client::recent::{Cached, Recent};
 
+/// It is off by default before Pulsar 4.1.
+pub(crate) const BATCH_INDEX_ACKS: &str = "acknowledgmentAtBatchIndexLevelEnabled";
 const PATH: &str = "brokers/configuration/runtime";
 
 /// It is empty for a role that may not read it.

@@ -26,7 +26,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::sync::Semaphore;
 
-pub(crate) use self::broker::BrokerSettings;
+pub(crate) use self::broker::{BATCH_INDEX_ACKS, BrokerSettings};
 pub use self::error::NOT_LOGGED_IN;
 pub(crate) use self::error::{AdminError, found, offered, permitted};
 pub(crate) use self::internal_stats::{
