@@ -95,7 +95,7 @@ pub async fn lockouts(
             add(
                 true,
                 format!(
-                    "the remote lacks the grants of {roles}; add --permissions, or grant them there"
+                    "the remote lacks the grants of {roles}; add --policies --permissions, or grant them there"
                 ),
             );
         }
@@ -103,7 +103,7 @@ pub async fn lockouts(
             add(
                 false,
                 format!(
-                    "the remote's tenant lacks the admin roles {roles}; add --permissions if applications use them"
+                    "the remote's tenant lacks the admin roles {roles}; add --policies --permissions if applications use them"
                 ),
             );
         }

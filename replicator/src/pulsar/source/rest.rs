@@ -24,12 +24,10 @@ use crate::pulsar::wire::MessageId;
 /// Applies if the role may not read the TTL.
 const ASSUMED_TTL_SECONDS: u64 = 300;
 
-/// The cursor of an anchor or of its reader.
+/// The cursor of an anchor.
 #[derive(Clone, Copy)]
 pub(super) struct Cursor {
     pub(super) mark_delete: Place,
-    /// The place after the last entry that it has read.
-    pub(super) read: Option<Place>,
     pub(super) stamp: Option<Stamp>,
 }
 
@@ -44,12 +42,11 @@ pub(super) struct Subscription {
 
 impl InternalStats {
     pub(super) fn cursor(&self, name: &str) -> Result<Cursor, CursorError> {
-        let Some(CursorStats { acked, read_position, properties }) = self.cursors.get(name) else {
+        let Some(CursorStats { acked, properties, .. }) = self.cursors.get(name) else {
             return Err(CursorError::Unavailable(format!("the subscription {name} was deleted")));
         };
         Ok(Cursor {
             mark_delete: acked.mark_delete,
-            read: read_position.map(Place::before),
             stamp: Stamp::read(|key| properties.get(key).copied()),
         })
     }
