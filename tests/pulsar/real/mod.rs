@@ -13,7 +13,7 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use georepl_tests::rig::{Running, Servers};
+use georepl_tests::rig::{Running, Servers, text};
 use parking_lot::Mutex;
 use serde_json::Value;
 
@@ -37,12 +37,17 @@ static TRANSACTIONAL: LazyLock<Clusters> = LazyLock::new(|| Clusters::up("--tran
 struct Clusters {
     java: Mutex<Running>,
     servers: Servers,
+    superuser_token: String,
 }
 
 impl Clusters {
+    /// `GEOREPL_RIG` has further options, such as another release for west.
     fn up(options: &str) -> Self {
-        let servers = Servers::up("pulsar", &Vec::from_iter(options.split(' ')));
-        Self { java: Mutex::new(servers.serve()), servers }
+        let options = format!("{} {options}", std::env::var("GEOREPL_RIG").unwrap_or_default());
+        let servers = Servers::up("pulsar", &Vec::from_iter(options.split_whitespace()));
+        let mut java = servers.serve();
+        let superuser_token = text(&java.must("token admin"));
+        Self { java: Mutex::new(java), servers, superuser_token }
     }
 
     /// The answer to a command of `rig tool`.

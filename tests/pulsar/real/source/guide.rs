@@ -12,11 +12,12 @@ use crate::shell::{Background, Shell};
 
 const GUIDE: &str = concat!(
     include_str!("../../../../docs/migrate-pulsar.md"),
-    include_str!("../../../../docs/operations/take-over.md")
+    include_str!("../../../../docs/operations/take-over.md"),
+    include_str!("../../../../docs/operations/pulsar-backup.md")
 );
 
 /// The guide's code blocks under a heading.
-fn blocks<const N: usize>(heading: &str) -> [&'static str; N] {
+pub(super) fn blocks<const N: usize>(heading: &str) -> [&'static str; N] {
     let section = GUIDE.split("\n## ").find(|section| section.starts_with(heading)).unwrap();
     let blocks = section.split("```sh\n").skip(1).map(|rest| rest.split_once("```").unwrap().0);
     Vec::from_iter(blocks).try_into().unwrap()
@@ -24,12 +25,14 @@ fn blocks<const N: usize>(heading: &str) -> [&'static str; N] {
 
 impl Route<'_> {
     /// A shell with the guide's variables.
-    fn bash(&self, script: &str) -> Command {
+    pub(super) fn bash(&self, script: &str) -> Command {
         let binaries = Path::new(env!("CARGO_BIN_EXE_georepl")).parent().unwrap().display();
         let mut bash = Command::new("bash");
         bash.args(["-euc", script]).current_dir(self.shell.0.path());
         bash.env("PATH", format!("{binaries}:{}", std::env::var("PATH").unwrap()));
-        bash.envs(["WEST_ADMIN", "EAST_ADMIN"].map(|name| (name, DEFAULTS.servers.variable(name))));
+        bash.envs(
+            ["WEST_ADMIN", "EAST_ADMIN"].map(|name| (name, self.clusters.servers.variable(name))),
+        );
         bash.envs([("WEST", &self.west), ("EAST", &self.east), ("NAMESPACE", &self.namespace)]);
         // The other tests' namespaces are in the tenant `public`.
         let scope = Some(self.tenant()).filter(|it| *it != "public").unwrap_or(&self.namespace);
@@ -37,17 +40,17 @@ impl Route<'_> {
         bash
     }
 
-    fn run(&self, script: &str) -> String {
+    pub(super) fn run(&self, script: &str) -> String {
         let output = self.bash(script).output().unwrap();
         assert!(output.status.success(), "{script}\n{output:?}");
         String::from_utf8(output.stdout).unwrap()
     }
 
-    fn follow(&self, script: &str) -> Background {
+    pub(super) fn follow(&self, script: &str) -> Background {
         Shell::background(&mut self.bash(&format!("exec {script}")))
     }
 
-    fn until_synced(&self) {
+    pub(super) fn until_synced(&self) {
         let [watch] = blocks("Watch");
         until("the first sync", || {
             let output = self.bash(watch).output().unwrap();

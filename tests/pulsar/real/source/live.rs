@@ -54,7 +54,7 @@ impl Drop for Waiting {
 }
 
 impl Route<'_> {
-    fn wait(&self, arguments: &str) -> Waiting {
+    pub(super) fn wait(&self, arguments: &str) -> Waiting {
         Waiting::start(self.shell.command(&self.line("cutover --wait", arguments)))
     }
 
@@ -66,7 +66,7 @@ impl Route<'_> {
         following
     }
 
-    fn until_noted(&self, topic: &str, word: &str) {
+    pub(super) fn until_noted(&self, topic: &str, word: &str) {
         until(word, || {
             self.show("west", topic, "stats")["subscriptions"]["georepl.east"]
                 .to_string()

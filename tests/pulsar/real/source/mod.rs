@@ -12,6 +12,7 @@ mod guide;
 mod in_place;
 mod interrupted;
 mod live;
+mod matrix;
 mod merges;
 mod operating;
 mod options;
@@ -19,6 +20,7 @@ mod policies;
 mod reasons;
 mod released;
 mod repeats;
+mod roles;
 mod seeded;
 mod settings;
 mod unloads;
@@ -31,7 +33,13 @@ use crate::shell::Shell;
 
 /// A request to a broker's REST API. Returns the body of the response, also for an error.
 fn rest(method: &str, url: &str, body: &Value) -> Result<String, String> {
+    rest_with(&[], method, url, body)
+}
+
+/// With further options of curl.
+fn rest_with(options: &[&str], method: &str, url: &str, body: &Value) -> Result<String, String> {
     let mut curl = std::process::Command::new("curl");
+    curl.args(options);
     curl.args(["-sSL", "--fail-with-body", "--noproxy", "*", "-m", "120", "-X", method, url]);
     if !body.is_null() {
         curl.args(["-H", "content-type: application/json", "-d", &body.to_string()]);

@@ -6,7 +6,7 @@ use georepl_tests::daemon::{Daemon, until};
 use georepl_tests::rig::text;
 use serde_json::{Value, json};
 
-use super::{Route, rest};
+use super::{Route, rest_with};
 use crate::real::{Clusters, SHARED};
 
 const RATE: &str = r#"{"dispatchThrottlingRateInMsg":9000,"dispatchThrottlingRateInByte":-1,"ratePeriodInSecond":1}"#;
@@ -100,19 +100,25 @@ impl<'a> Route<'a> {
         format!("{admin}/admin/v2/{}", path.replace("://", "/").trim_end_matches('/'))
     }
 
+    fn rest(&self, method: &str, url: &str, body: &Value) -> Result<String, String> {
+        rest_with(&["--oauth2-bearer", &self.clusters.superuser_token], method, url, body)
+    }
+
     /// Each line has a method, a path below the resource, and a body.
     pub(super) fn set(&self, cluster: &str, resource: &str, lines: &str) {
         for line in lines.lines() {
             let [method, path, body] =
                 Vec::from_iter(line.trim_start().splitn(3, ' ')).try_into().unwrap();
             let url = self.url(cluster, &format!("{resource}/{path}"));
-            rest(method, &url, &body.parse().unwrap()).unwrap_or_else(|it| panic!("{line}: {it}"));
+            self.rest(method, &url, &body.parse().unwrap())
+                .unwrap_or_else(|it| panic!("{line}: {it}"));
         }
     }
 
     /// Null if it is not set, or does not exist.
     pub(super) fn show(&self, cluster: &str, resource: &str, path: &str) -> Value {
-        let body = rest("GET", &self.url(cluster, &format!("{resource}/{path}")), &Value::Null);
+        let body =
+            self.rest("GET", &self.url(cluster, &format!("{resource}/{path}")), &Value::Null);
         let mut value: Value = body.unwrap_or_default().parse().unwrap_or_default();
         value
             .as_object_mut()
@@ -130,7 +136,7 @@ impl<'a> Route<'a> {
         sorted(record)
     }
 
-    fn all(&self, options: &str) -> String {
+    pub(super) fn all(&self, options: &str) -> String {
         format!("--match {}/* {options}", self.tenant())
     }
 
