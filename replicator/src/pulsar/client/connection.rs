@@ -155,6 +155,12 @@ impl Connection {
         &self.shared.config
     }
 
+    /// Whether it may name the compacted ledger's last entry to a consumer that does not read that ledger.
+    pub(crate) const fn may_report_compacted_end(&self) -> bool {
+        // A proxy announces its own features, but the broker's protocol version.
+        !self.knows_positions || self.protocol_version < PROTOCOL_VERSION
+    }
+
     pub(crate) fn is_open(&self) -> bool {
         self.shared.waiting.lock().is_ok()
     }

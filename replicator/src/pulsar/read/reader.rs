@@ -42,6 +42,8 @@ pub struct Reader {
     has_responded: bool,
     /// It ends in the compacted history, which is before its mark-delete position from the start.
     ends_in_history: bool,
+    /// Its end may be that of the compacted ledger, which it does not read.
+    is_end_doubtful: bool,
     /// The messages that the broker has delivered.
     received: u64,
 }
@@ -56,6 +58,8 @@ impl Reader {
         let seat = subscriber.subscribe(&mailbox, after).await?;
         let (end, mark_delete) = seat.positions().await?;
         Ok(Self {
+            is_end_doubtful: !subscriber.read_compacted
+                && seat.connection.may_report_compacted_end(),
             seat,
             mailbox,
             at: after,
@@ -72,15 +76,22 @@ impl Reader {
         })
     }
 
-    /// A broker reports no last entry for a topic that was terminated in an empty ledger, so this
-    /// takes the end from the admin API. Returns whether any other topic has only invisible entries.
+    /// A broker reports no last entry for a topic that was terminated in an empty ledger, and an old one
+    /// a wrong entry for a compacted topic. This takes the end from the admin API.
+    /// Returns whether any other topic has only invisible entries.
     pub(crate) async fn correct_end(&mut self, topic: &str) -> Result<bool, AdminError> {
         let admin = Admin::of(self.seat.connection.config());
-        if self.end.is_entry() || !admin.is_configured() {
+        if (self.end.is_entry() && !self.is_end_doubtful) || !admin.is_configured() {
             return Ok(false);
         }
         let stats = admin.internal_stats(topic).await?;
-        let Some(last) = stats.ledgers.last() else { return Ok(false) };
+        if self.is_end_doubtful && stats.ledgers.next(stats.horizon).is_none() {
+            self.end =
+                stats.ledgers.last().map_or(MessageId::NONE, |last| id_before(Place::after(last)));
+        }
+        let Some(last) = stats.ledgers.last().filter(|_| !self.end.is_entry()) else {
+            return Ok(false);
+        };
         if stats.is_terminated {
             self.end = id_before(Place::after(last));
         }
