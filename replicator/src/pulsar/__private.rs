@@ -3,6 +3,7 @@
 use georepl_cursor::Place;
 
 pub use super::checks::grants::{Lockout, lockouts};
+use super::failover::TopicStart;
 use super::source::Machine;
 use super::{PulsarError, PulsarSource};
 
@@ -19,4 +20,9 @@ pub async fn require_termination(source: &PulsarSource) -> Result<(), PulsarErro
     }
     let cause = "cannot record that a cut-over has terminated a topic; leave out --terminate";
     Err(source.admin().lacks(cause).await.into())
+}
+
+/// False in the backups that 0.1.3 made of a broker whose stats lack the time.
+pub const fn has_creation_time(topic: &TopicStart) -> bool {
+    topic.created_ms > 0
 }

@@ -72,7 +72,7 @@ impl RegionTransfer for Restore<'_> {
         }
         let stored = self.stored().await?;
         if begins || self.is_emptied || cursor.backlog() > 0 {
-            preconditions::check_unused(&stored, self.client, &self.job.remote_topic()).await?;
+            preconditions::check_unused(self.job, &stored, self.client).await?;
         }
         preconditions::check_partitions(self.job, self.region, &stored, self.client).await?;
         match self.subscriptions(stored) {

@@ -5,6 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::TryStreamExt;
 use georepl_cursor::ManagedLedger;
+use georepl_replicator::pulsar::__private::has_creation_time;
+use georepl_replicator::pulsar::failover::SubscriptionSync;
 use georepl_replicator::pulsar::{PulsarRemote, partition_of};
 use georepl_replicator::verify::{self, Digest, Provenance, Scan, Stored};
 
@@ -54,18 +56,26 @@ pub(super) async fn check_shape(region: &Region, topic: &str) -> Result<(), Erro
 /// Fails if the remote's topic is the one that was backed up, or if a consumer would get messages
 /// before its subscription is moved past them.
 pub(super) async fn check_unused(
+    job: &Job,
     stored: &[SubscriptionPositions],
     remote: &PulsarRemote,
-    remote_topic: &str,
 ) -> Result<(), Error> {
     if stored.is_empty() || !remote.has_admin() {
         return Ok(());
     }
+    let (remote_topic, backup) = (&job.remote_topic(), job.source.name());
     let (created_ms, consumed) = remote.usage(remote_topic).await?;
+    let mut is_original = stored.iter().any(|it| it.topic.was_created_at(created_ms));
+    if !stored.iter().any(|it| has_creation_time(&it.topic)) {
+        // The original still has the backup's anchor.
+        let clients = SubscriptionSync::new(remote, remote_topic, backup).clients().await?;
+        is_original =
+            clients.others.iter().any(|name| name.ends_with(&format!("georepl.{backup}")));
+    }
     let is_stored =
         |name: &&String| stored.iter().flat_map(SubscriptionPositions::names).any(|it| it == *name);
     let cause = match consumed.iter().find(is_stored) {
-        _ if stored.iter().any(|it| it.topic.was_created_at(created_ms)) => {
+        _ if is_original => {
             "the remote still has the topic that was backed up, and a restore would repeat its \
              messages; restore only the lost topics, by name, or delete this one there first"
                 .into()

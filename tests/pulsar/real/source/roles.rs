@@ -1,8 +1,12 @@
 //! What a tenant administrator cannot see or set, on releases whose stats have fewer fields.
 
+use std::path::Path;
 use std::sync::LazyLock;
 
+use georepl::Region;
+use georepl::storage::Expected;
 use georepl_tests::rig::text;
+use serde_json::Value;
 
 use super::Route;
 use crate::real::{Clusters, DELETES_INACTIVE};
@@ -99,8 +103,25 @@ fn topic_is_known_by_its_creation_time_although_its_stats_lack_that() {
 
     route.consume(&topic, "app --count 3");
     route.trim(&topic);
-    let said = route.failure(&format!("replicate --from backup --to {west} --all --restore"));
-    assert!(said.contains("still has the topic that was backed up"), "{said}");
+    let assert_refused = || {
+        let said = route.failure(&format!("replicate --from backup --to {west} --all --restore"));
+        assert!(said.contains("still has the topic that was backed up"), "{said}");
+    };
+    assert_refused();
+    forget_creation_time(&route.shell.0.path().join("backup"));
+    assert_refused();
+}
+
+/// Makes a backup of one topic look as if 0.1.3 had written it.
+#[tokio::main]
+async fn forget_creation_time(backup: &Path) {
+    let region = Region::open(backup).await.unwrap();
+    let store = region.store();
+    let key = format!("subscriptions/{}/west", store.children("subscriptions").await.unwrap()[0]);
+    let stored = store.get(&key).await.unwrap().unwrap();
+    let mut record: Value = serde_json::from_slice(&stored.value).unwrap();
+    record["topic"]["created_ms"] = 0.into();
+    store.put(&key, record.to_string().into(), Expected::Version(stored.version)).await.unwrap();
 }
 
 #[test]
