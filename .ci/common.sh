@@ -44,6 +44,13 @@ fetch_servers() {
     require curl curl
     tests/rig/bookkeeper/rig fetch
     tests/rig/pulsar/rig fetch
+    # Each is started only a few times, which does not pay for a class archive.
+    RIG_NO_ARCHIVE=1 fetch_pulsar 3.0.7 4.0.7
+}
+
+fetch_pulsar() {
+    local release
+    for release; do PULSAR_VERSION=$release tests/rig/pulsar/rig fetch; done
 }
 
 # Exports JAVA25_HOME, the JDK of Pulsar 5. If none is installed it comes from conda-forge: Debian 12 has none, and a

@@ -127,7 +127,45 @@ fn cut_links_to_the_source_and_the_remote_lose_and_repeat_nothing() {
 }
 
 #[test]
-#[ignore = "slow: .ci/full servers"]
+#[ignore = "slow: .ci/full releases"]
+fn crashes_of_the_source_and_of_the_replicator_lose_and_repeat_nothing() {
+    let clusters = Clusters::up("");
+    let route = Route::new(&clusters);
+    route.admin(format!("deduplicate {}", route.namespace));
+    let topic = route.topic("t");
+    route.admin(format!("subscribe {topic} app"));
+    let copy = format!("{topic} --subscriptions");
+    route.replicate(&copy, 0);
+    clusters.java(format!("load west {topic} --rate 50"));
+    let flows = || {
+        let before = clusters.numbers("east", &topic).len();
+        until("more messages", || (clusters.numbers("east", &topic).len() > before + 50).then_some(()));
+    };
+    for kills_broker in [false, true] {
+        let _killed = route.shell.spawn(&route.line("replicate", &format!("{copy} --follow")));
+        flows();
+        if kills_broker {
+            clusters.servers.run(&["kill", "west"]);
+            clusters.servers.run(&["start", "west"]);
+        } else {
+            route.admin(format!("unload {topic}"));
+        }
+        flows();
+    }
+    let end = clusters.java(format!("finish west {topic}")).as_u64().unwrap();
+    route.consume(&topic, "app --count 20");
+    route.cutover("", 0);
+    assert_eq!(route.deliveries("east", &topic, "app"), Vec::from_iter(20..end));
+}
+
+#[test]
+#[ignore = "slow: .ci/full releases"]
+fn pulsar_2_11_is_a_source_of_transactions() {
+    only_committed_transactions_arrive(&Clusters::up("--west-version 2.11.0 --transactions"));
+}
+
+#[test]
+#[ignore = "slow: .ci/full releases"]
 fn pulsar_3_0_is_a_source() {
     let clusters = Clusters::up("--west-version 3.0.7");
     copying::every_kind_arrives(&clusters);

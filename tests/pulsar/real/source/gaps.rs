@@ -69,6 +69,8 @@ fn expired_backlog_that_was_never_seen_is_reported_until_it_is_dismissed() {
         is_empty(&route.admin(format!("stats {topic}"))).then_some(())
     });
     route.trim(&topic);
+    // Until then, an older broker still names the deleted last entry.
+    route.admin(format!("unload {topic}"));
     // An operator's first reaction must not erase the evidence.
     route.admin(format!("ttl {} 86400", route.namespace));
     route.produce(&topic, 5..7);
@@ -136,6 +138,7 @@ impl Route<'_> {
     /// Pulsar deletes 100 entries, of which a daemon sends one per second. Returns its configuration too.
     fn evict_from_running_daemon(&self, topic: &str) -> (Daemon, String) {
         let Self { shell, west, east, .. } = self;
+        self.admin(format!("subscribe {topic} keep"));
         self.produce(topic, 0..100);
         self.admin(format!("unload {topic}"));
         let config = format!(
@@ -146,9 +149,11 @@ impl Route<'_> {
         until("the first copies", || {
             (1..99).contains(&daemon.replications().first()?["backlog"].as_u64()?).then_some(())
         });
+        self.admin(format!("unsubscribe {topic} keep"));
         until("the report", || {
             self.admin(format!("clear {topic} georepl.east"));
-            self.admin(format!("trim {topic}"));
+            // Pulsar 2 lacks this request, and trims at its next retention check.
+self.clusters.java.lock().ask(&[&format!("admin west trim {topic}")]);
             self.why(topic)["why"].as_str()?.find("only in memory")
         });
         (daemon, config)
