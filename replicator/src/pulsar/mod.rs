@@ -1,4 +1,4 @@
-//! An unmodified Apache Pulsar cluster, 4.0.4 or later, as a remote or as a [`source`].
+//! An unmodified Apache Pulsar cluster as a remote, from 4.0.4 on, or as a [`source`], from 2.10.1 on.
 //!
 //! Entries arrive as Pulsar's own replicator would send them. An entry is confirmed when a broker
 //! reports its stored position, or when it is read back from the topic. A broker's "duplicate"

@@ -162,7 +162,7 @@ name. A SECRET is file:PATH or env:NAME.
   cert=SECRET, key=SECRET  client certificate and private key (PEM)
   admin=URL                admin API, for checking policies and creating topics
   order=strict             one entry in flight, so that none overtakes a rejected entry
-  timeout=SECONDS          request timeout [default: 5]
+  timeout=SECONDS          request timeout [default: 30]
   listener=NAME            advertised listener to use
   replicator-prefix=P      the brokers' replicatorPrefix [default: pulsar.repl]
   subscription-prefix=P    prefix of read-back subscriptions [default: the role]
