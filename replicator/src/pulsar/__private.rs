@@ -3,7 +3,7 @@
 use georepl_cursor::Place;
 
 pub use super::checks::grants::{Lockout, lockouts};
-use super::failover::TopicStart;
+use super::failover::{Compaction, TopicStart};
 use super::source::Machine;
 use super::{PulsarError, PulsarSource};
 
@@ -25,4 +25,9 @@ pub async fn require_termination(source: &PulsarSource) -> Result<(), PulsarErro
 /// False in the backups that 0.1.3 made of a broker whose stats lack the time.
 pub const fn has_creation_time(topic: &TopicStart) -> bool {
     topic.created_ms > 0
+}
+
+/// Call it after the remote's topic was compacted and rolled over.
+pub async fn has_moved_cursors(compaction: &Compaction) -> Result<bool, PulsarError> {
+    compaction.has_moved_cursors().await
 }

@@ -4,19 +4,15 @@ use std::collections::HashMap;
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
 use std::ops::ControlFlow;
-use std::sync::Arc;
 
 use georepl_cursor::Place;
 
-use super::clients::is_carried;
 use super::machine::Scanned;
 use super::origin::TopicStart;
 use super::topic::Topic;
 use crate::message::Facts;
-use crate::pulsar::client::admin::{COMPACTION_CURSOR, InternalStats, Policy};
-use crate::pulsar::client::broker_text::Phrase;
-use crate::pulsar::client::consumer::{EXCLUSIVE, FAILOVER, Subscribe};
-use crate::pulsar::client::ledgers::{ORIGIN, id_before};
+use crate::pulsar::client::admin::Policy;
+use crate::pulsar::client::ledgers::ORIGIN;
 use crate::pulsar::source::Batch;
 use crate::pulsar::{PulsarError, PulsarRemote, PulsarSource};
 
@@ -85,38 +81,16 @@ impl Compaction {
         Ok(true)
     }
 
-    /// Starts a new ledger at the remote. The subscriptions without a backlog move to its start.
+    /// Starts a new ledger at the remote. Pulsar 4.2 moves the subscriptions without a backlog to its start.
     pub async fn roll_over_remote(&self) -> Result<(), PulsarError> {
         self.remote.admin().unload(&self.remote.name).await?;
-        let stats = self.remote.stats().await?;
-        let InternalStats { cursors, ledgers, .. } = self.remote.internal_stats().await?;
-        let start = Place { entries: 0, ..ledgers.end() };
-        // Pulsar 4.2 moves them by itself, but 4.0 leaves them at the end of the old ledger.
-        for (name, subscription) in &stats.subscriptions {
-            let has_stayed = cursors
-                .get(name)
-                .is_some_and(|it| Some(it.acked.mark_delete) == ledgers.end_before(start));
-            if has_stayed
-                && is_carried(name, subscription)
-                && name != COMPACTION_CURSOR
-                && subscription.consumers.is_empty()
-            {
-                self.move_remote(name, start).await?;
-            }
-        }
+        self.remote.stats().await?;
         Ok(())
     }
 
-    async fn move_remote(&self, subscription: &str, to: Place) -> Result<(), PulsarError> {
-        let subscribe = Subscribe::durable(&self.remote.name, subscription);
-        let seat =
-            match self.remote.attach_as(subscribe, &[EXCLUSIVE, FAILOVER], &Arc::default()).await {
-                // The topic allows no subscription type with `readCompacted`.
-                Err(error) if error.says(Phrase::SubscriptionType) => return Ok(()),
-                seat => seat?,
-            };
-        seat.ack_cumulative(id_before(to), &[]);
-        seat.leave().await
+    /// Whether a rollover has moved the remote's compaction cursor to the start of the new ledger.
+    pub(crate) async fn has_moved_cursors(&self) -> Result<bool, PulsarError> {
+        Ok(self.remote.internal_stats().await?.horizon.entries == 0)
     }
 
     /// `backlog` is a [`Settlement::oldest_compacted`](super::Settlement::oldest_compacted).

@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use georepl_cursor::Place;
+use georepl_replicator::pulsar::__private::has_moved_cursors;
 use georepl_replicator::pulsar::failover::{Compaction, Positions};
 use georepl_replicator::pulsar::{PulsarCursor, PulsarSource};
 use tokio::time::sleep;
@@ -110,6 +111,10 @@ impl<'a> Mirror<'a> {
         }
         // Nothing is acknowledged before the history has its own ledger.
         self.compaction.roll_over_remote().await?;
+        // Pulsar 4.0 leaves a cursor at the end of the old ledger, so the history has to stay a backlog.
+        if !has_moved_cursors(&self.compaction).await? {
+            return Ok(());
+        }
         let positions = follower.positions(cursor).await?;
         Notes::update(cursor, |notes| {
             for (name, mark_delete) in positions.mark_deletes {

@@ -139,7 +139,9 @@ fn crashes_of_the_source_and_of_the_replicator_lose_and_repeat_nothing() {
     clusters.java(format!("load west {topic} --rate 50"));
     let flows = || {
         let before = clusters.numbers("east", &topic).len();
-        until("more messages", || (clusters.numbers("east", &topic).len() > before + 50).then_some(()));
+        until("more messages", || {
+            (clusters.numbers("east", &topic).len() > before + 50).then_some(())
+        });
     };
     for kills_broker in [false, true] {
         let _killed = route.shell.spawn(&route.line("replicate", &format!("{copy} --follow")));

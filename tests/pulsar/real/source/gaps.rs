@@ -153,7 +153,7 @@ impl Route<'_> {
         until("the report", || {
             self.admin(format!("clear {topic} georepl.east"));
             // Pulsar 2 lacks this request, and trims at its next retention check.
-self.clusters.java.lock().ask(&[&format!("admin west trim {topic}")]);
+            self.clusters.java.lock().ask(&[&format!("admin west trim {topic}")]);
             self.why(topic)["why"].as_str()?.find("only in memory")
         });
         (daemon, config)

@@ -112,6 +112,21 @@ fn topic_is_known_by_its_creation_time_although_its_stats_lack_that() {
     assert_refused();
 }
 
+#[test]
+fn compacted_history_stays_a_backlog_where_the_remote_would_not_replay_it() {
+    let route = Route::with_role(&LTS, Role::TenantAdmin);
+    let topic = route.topic("table");
+    LTS.java(format!("produce west {topic} --count 9 --key k%"));
+    route.admin(format!("compact {topic}"));
+    route.trim(&topic);
+    route.admin(format!("subscribe {topic} view"));
+    route.copy_tenant();
+    route.expect("cutover --rehearse", 1, "3 entries of the compacted history");
+    route.expect("cutover --accept would-repeat", 0, "\nGO");
+    LTS.java(format!("admin east unload {topic}"));
+    assert_eq!(route.deliveries("east", &topic, "view --compacted"), [6, 7, 8]);
+}
+
 /// Makes a backup of one topic look as if 0.1.3 had written it.
 #[tokio::main]
 async fn forget_creation_time(backup: &Path) {
