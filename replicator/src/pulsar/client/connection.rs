@@ -155,8 +155,9 @@ impl Connection {
         &self.shared.config
     }
 
-    /// Whether it may name the compacted ledger's last entry to a consumer that does not read that ledger.
-    pub(crate) const fn may_report_compacted_end(&self) -> bool {
+    /// Whether its last message ID may ignore an open transaction, or be that of the compacted ledger for
+    /// a consumer that does not read that.
+    pub(crate) const fn may_report_wrong_end(&self) -> bool {
         // A proxy announces its own features, but the broker's protocol version.
         !self.knows_positions || self.protocol_version < PROTOCOL_VERSION
     }

@@ -58,8 +58,7 @@ impl Reader {
         let seat = subscriber.subscribe(&mailbox, after).await?;
         let (end, mark_delete) = seat.positions().await?;
         Ok(Self {
-            is_end_doubtful: !subscriber.read_compacted
-                && seat.connection.may_report_compacted_end(),
+            is_end_doubtful: !subscriber.read_compacted && seat.connection.may_report_wrong_end(),
             seat,
             mailbox,
             at: after,

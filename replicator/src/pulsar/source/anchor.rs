@@ -17,7 +17,7 @@ use crate::pulsar::client::broker_text::Phrase;
 use crate::pulsar::client::connection::{Heard, Seat};
 use crate::pulsar::client::consumer::Subscribe;
 use crate::pulsar::client::error::one_line;
-use crate::pulsar::client::ledgers::{Ledgers, ORIGIN, id_before};
+use crate::pulsar::client::ledgers::{Ledgers, ORIGIN, id_before, place_after};
 use crate::pulsar::wire::{Command, ServerError};
 use crate::text_cause::TextCause;
 
@@ -207,6 +207,15 @@ impl Anchor {
                 result => return Ok(result?),
             }
         }
+    }
+
+    /// Whether an open transaction keeps the entries after `place` from every reader.
+    pub(super) async fn is_hidden_from(&self, place: Place) -> Result<bool, CursorError> {
+        if self.seat.connection.may_report_wrong_end() {
+            let (admin, topic) = (self.source.admin(), &self.topic);
+            return Ok(admin.open_transactions(topic, &admin.stats(topic).await?).await? > 0);
+        }
+        Ok(place_after(self.seat.positions().await?.0) <= place)
     }
 
     /// Releases the entries before the record's place. A broker ignores a backward ack.

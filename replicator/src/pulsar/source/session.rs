@@ -721,9 +721,8 @@ impl Session {
                     "the source cannot read its entry {entry}: {why}; restore its bookies"
                 )));
             }
-            if surveys >= TRANSACTION_SURVEYS {
-                let (visible, _) = self.anchor.seat.positions().await?;
-                hidden = Some(entry).filter(|_| place_after(visible) <= place);
+            if surveys >= TRANSACTION_SURVEYS && self.anchor.is_hidden_from(place).await? {
+                hidden = Some(entry);
             }
         }
         self.shared

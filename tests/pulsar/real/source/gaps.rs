@@ -135,12 +135,14 @@ fn daemon_that_stops_with_the_only_copy_of_entries_fails() {
 }
 
 impl Route<'_> {
-    /// Pulsar deletes 100 entries, of which a daemon sends one per second. Returns its configuration too.
+    /// Pulsar deletes 99 of 100 entries, of which a daemon sends one per second. Returns its configuration too.
     fn evict_from_running_daemon(&self, topic: &str) -> (Daemon, String) {
         let Self { shell, west, east, .. } = self;
         self.admin(format!("subscribe {topic} keep"));
-        self.produce(topic, 0..100);
+        self.produce(topic, 0..99);
         self.admin(format!("unload {topic}"));
+        // Pulsar 2 trims a ledger only once the cursors are in a later one.
+        self.produce(topic, 99..100);
         let config = format!(
             "source = '{west}'\nshutdown_timeout = '20s'\n{HTTP}[remote.east]\nurl = '{east}'\n\
              [[rule]]\nmatch = '{topic}'\nto = 'east'\nmessages_per_second = 1\n"
