@@ -25,7 +25,7 @@ fn receive(stream: &mut UnixStream) -> io::Result<(u8, Vec<u8>)> {
 }
 
 #[test]
-fn clients_of_versions_4_to_6_get_the_released_responses() {
+fn clients_of_versions_4_to_7_get_the_released_responses() {
     for (archive, rows) in each_release("session.jsonl") {
         let regions = Regions::of(&archive);
         let _server = regions.serve_east("");
@@ -54,7 +54,7 @@ fn clients_of_versions_4_to_6_get_the_released_responses() {
                     if let Some(auditor @ Value::String(_)) = found.pointer_mut("/done/auditor") {
                         auditor.clone_from(&body["done"]["auditor"]);
                     }
-                    let changes = differences(body, &found, &[".first", ".last"]);
+                    let changes = differences(body, &found, &[".first", ".last", ".last_arrival"]);
                     assert_eq!((found_kind, changes), (kind, Vec::new()), "{request}{found}");
                 }
             }
