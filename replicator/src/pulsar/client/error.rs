@@ -56,7 +56,13 @@ pub enum Remedy {
 
 impl PulsarError {
     pub(crate) fn server(code: i32, message: &str) -> Self {
-        let code = ServerError::try_from(code).unwrap_or(ServerError::UnknownError);
+        let code = match ServerError::try_from(code).unwrap_or(ServerError::UnknownError) {
+            // Pulsar 2 does not use that code.
+            ServerError::UnknownError if Phrase::NoSubscription.is_in(message) => {
+                ServerError::SubscriptionNotFound
+            }
+            code => code,
+        };
         Self::Server { code, message: one_line(message) }
     }
 

@@ -102,6 +102,8 @@ impl<'a> Migration<'a> {
         migration.start_consumer("west", BILLING);
         migration.start_consumer("west", AUDIT);
         migration.start_producer("west");
+        let locked = r#"POST autoSubscriptionCreation {"allowAutoSubscriptionCreation":false}"#;
+        migration.route.set("west", &migration.route.space(), locked);
         migration
     }
 
