@@ -257,6 +257,10 @@ async fn register(
         Ok((wire::GetOrCreateSchemaResponse { schema_version, .. }, _)) => {
             Ok(schema_version.unwrap_or_default())
         }
+        Err(error) if error.says(Phrase::InvalidSchema) => Err(PulsarError::Unfit(format!(
+            "the remote's release cannot parse its schema: {error}; leave the topic out, or use a \
+             remote on an earlier release"
+        ))),
         Err(error) if error.remedy() == Remedy::RetryEntry => {
             let remedy = match error.says(Phrase::AutoUpdateDisabled) {
                 true => "set the remote's isAllowAutoUpdateSchema to true",

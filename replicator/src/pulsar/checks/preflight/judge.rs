@@ -28,8 +28,8 @@ pub(super) fn source_filters(policy: Policy<String>) -> Outcome {
 pub(super) fn source_ttl(policy: Policy<u64>) -> Outcome {
     match policy {
         Policy::Set(seconds) => warning(format!(
-            "a backlog older than {seconds} s expires; raise the TTL, set a longer retention, or add \
-             georepl's subscription to the brokers' additionalSystemCursorNames"
+            "a backlog older than {seconds} s expires; raise the TTL, set a longer retention, or on \
+             Pulsar 4 or later add georepl's subscription to the brokers' additionalSystemCursorNames"
         )),
         Policy::Unset => ok("messages do not expire"),
         _ => hidden_default("TTL", "ttlDurationDefaultInSeconds"),
@@ -40,7 +40,7 @@ pub(super) fn source_expiry(policy: Policy<u64>) -> Outcome {
     match policy {
         Policy::Set(minutes) => warning(format!(
             "Pulsar deletes georepl's subscription after {minutes} min without a process; raise \
-             that, or add it to the brokers' additionalSystemCursorNames"
+             that, or on Pulsar 4 or later add it to the brokers' additionalSystemCursorNames"
         )),
         Policy::Unset => ok("subscriptions do not expire"),
         _ => hidden_default("subscription expiry", "subscriptionExpirationTimeMinutes"),
