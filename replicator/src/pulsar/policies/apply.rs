@@ -381,6 +381,16 @@ impl Change<'_> {
                     continue;
                 }
                 Some(Err(error)) if error.is_transient() => transient.insert(error).to_string(),
+                // A topic's retention must also exceed the brokers' default quota, which most roles cannot see.
+                Some(Err(error)) if name == RETENTION && self.has_interim_retention() => {
+                    let detail = format!(
+                        "the remote keeps more, because it refuses the source's limit ({error}); \
+                         set a larger limit there"
+                    );
+                    self.findings
+                        .push(PolicyFinding { detail, ..self.finding(name, PolicyOutcome::Kept) });
+                    continue;
+                }
                 Some(Err(error)) => error.to_string(),
                 _ => "the remote accepted it, but does not show it".into(),
             };
@@ -388,6 +398,14 @@ impl Change<'_> {
                 .push(PolicyFinding { detail, ..self.finding(name, PolicyOutcome::Failed) });
         }
         transient.map_or(Ok(()), Err)
+    }
+
+    /// Whether the remote's retention differs from the source's only by lacking a limit.
+    fn has_interim_retention(&self) -> bool {
+        let both = self.source.get(RETENTION).zip(self.remote.get(RETENTION));
+        both.is_some_and(|(wanted, found)| {
+            table::entries(found).all(|(field, limit)| limit == -1 || *limit == wanted[field])
+        })
     }
 
     /// A broker compares a retention with the quota that applies now. This one has no limit where the

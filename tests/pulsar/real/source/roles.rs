@@ -154,6 +154,20 @@ fn policies_that_keep_more_than_the_hidden_defaults_do_not_wait() {
 
 #[test]
 #[ignore = "slow: .ci/full releases"]
+fn retention_below_the_hidden_default_quota_does_not_turn_ready_into_no_go() {
+    let route = Route::with_role(&UNEVEN, Role::TenantAdmin);
+    route.set(
+        "west",
+        &route.with_backlog("t"),
+        r#"POST retention {"retentionTimeInMinutes":100,"retentionSizeInMB":500}
+        POST backlogQuota {"limitSize":200000000,"policy":"producer_exception"}"#,
+    );
+    route.copy_tenant();
+    route.expect("cutover --wait", 0, "the remote keeps more");
+}
+
+#[test]
+#[ignore = "slow: .ci/full releases"]
 fn remote_without_batch_index_acknowledgements_is_not_ready_for_a_consumer_inside_a_batch() {
     for role in [Role::TenantAdmin, Role::Superuser] {
         let route = Route::with_role(&UNEVEN, role);
