@@ -63,9 +63,10 @@ pub(super) async fn check(
             let equal = (Grade::Ok, "the remote has the source's policies".into());
             findings.extend(differences.is_empty().then(|| Checked::new(None, "policies", equal)));
         }
-        if to.has_admin() && !policies.permissions {
+        if to.has_admin() {
             let client = pulsar::client(admin, to, names)?;
-            findings.extend(Box::pin(check_grants(source, &client, names, &topics)).await);
+            findings
+                .extend(Box::pin(check_grants(source, &client, names, &topics, policies)).await);
         }
         let is_missing = |topic: &String| {
             let mut missing = differences.iter().filter(|it| it.setting == "namespace");
@@ -89,6 +90,7 @@ async fn check_grants(
     remote: &PulsarRemote,
     names: &NameMap,
     topics: &[String],
+    flags: PolicyFlags,
 ) -> Vec<Checked> {
     let warning = |namespace: Option<&str>, detail| {
         Checked::new(namespace, "permissions", (Grade::Warning, detail))
@@ -97,7 +99,7 @@ async fn check_grants(
     let describe = |Lockout { namespace, is_certain, detail }| {
         warning(Some(&namespace), if is_certain { detail + BLOCKS } else { detail })
     };
-    match lockouts(source, remote, &pairs).await {
+    match lockouts(source, remote, &pairs, |_| flags.permissions).await {
         Ok(found) => found.into_iter().map(describe).collect(),
         Err(error) => vec![warning(None, format!("cannot compare the grants: {error}"))],
     }

@@ -95,16 +95,18 @@ impl Found<'_> {
         self.blockers(accepted).iter().all(|it| it.accepted)
     }
 
-    /// For the partitions whose grants are not copied. The policies' findings cover the others.
+    /// The policies' findings cover the grants that are copied.
     async fn compare_grants(&mut self, run: &Run<'_>) -> Result<(), Error> {
         let mut topics = Vec::new();
         for Partition { facts, verdict } in &self.partitions {
-            if !verdict.is_excluded && !run.flags_of(&facts.topic).permissions {
+            if !verdict.is_excluded {
                 topics.push([facts.topic.clone(), facts.remote_topic.clone()]);
             }
         }
         for Lockout { namespace, is_certain, detail } in
-            lockouts(run.source, run.client, &topics).boxed().await?
+            lockouts(run.source, run.client, &topics, |it| run.flags_of(it).permissions)
+                .boxed()
+                .await?
         {
             match is_certain {
                 true => self.blockers.push(Blocker::new(

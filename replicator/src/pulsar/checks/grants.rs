@@ -53,11 +53,13 @@ struct Access {
     admins: BTreeSet<String>,
 }
 
-/// Compares the grants of some partitions, each by its name at the source and at the remote.
+/// Compares the grants of some partitions, each by its name at the source and at the remote. For one
+/// that `is_copied` with its grants, it reports only what a copy cannot give.
 pub async fn lockouts(
     source: &PulsarSource,
     remote: &PulsarRemote,
     topics: &[[String; 2]],
+    is_copied: impl Fn(&str) -> bool,
 ) -> Result<Vec<Lockout>, PulsarError> {
     let admin = remote.cluster.admin();
     let settings = admin.broker_settings().await?;
@@ -73,7 +75,7 @@ pub async fn lockouts(
     let is_source_open =
         source.admin().broker_settings().await?.flag("authorizationEnabled") == Some(false);
     let mut lockouts = Vec::new();
-    for ([here, there], topics) in by_namespace {
+    for ([here, there], mut topics) in by_namespace {
         let mut add = |is_certain, detail| {
             lockouts.push(Lockout { namespace: here.join("/"), is_certain, detail })
         };
@@ -90,7 +92,26 @@ pub async fn lockouts(
             continue;
         };
         theirs.admins.extend(superusers.clone().map(String::from));
-        let roles = topics.iter().flat_map(|[here, there]| ours.missing(here, &theirs, there));
+        let absent = ours.absent_topics(source.admin(), here).await?;
+        let prefixes = [here, there].map(|it| format!("persistent://{}/", it.join("/")));
+        for topic in absent {
+            let renamed = topic.replacen(&prefixes[0], &prefixes[1], 1);
+            let roles = theirs.lacking(&renamed, ours.grants.destination_auth[topic].iter());
+            if let Some(roles) = listed(roles.into_iter()) {
+                add(
+                    false,
+                    format!(
+                        "the grants of {roles} on {topic} are not copied, because it does not exist; \
+                         create it at the source if they will use it"
+                    ),
+                );
+            }
+        }
+        topics.retain(|[here, _]| !is_copied(here));
+        if topics.is_empty() {
+            continue;
+        }
+        let roles = topics.iter().flat_map(|[here, there]| theirs.lacking(there, ours.on(here)));
         if let Some(roles) = listed(roles) {
             add(
                 true,
@@ -132,14 +153,35 @@ impl Access {
         self.admins.contains(role) || self.on(topic).any(|it| it.0 == role && it.1.contains(action))
     }
 
-    /// The roles that may do less with the topic at the remote.
-    fn missing(&self, topic: &str, remote: &Self, remote_topic: &str) -> Vec<&String> {
+    /// The topics that have grants and do not exist, such as an unused dead-letter topic.
+    async fn absent_topics(
+        &self,
+        admin: Admin<'_>,
+        [tenant, namespace]: [&str; 2],
+    ) -> Result<Vec<&String>, AdminError> {
+        let mut topics = Vec::from_iter(
+            self.grants.destination_auth.keys().filter(|it| it.starts_with("persistent://")),
+        );
+        for listing in ["", "/partitioned"] {
+            if !topics.is_empty() {
+                let existing = BTreeSet::from_iter(
+                    admin.names(&format!("persistent/{tenant}/{namespace}{listing}")).await?,
+                );
+                topics.retain(|it| !existing.contains(root(it)));
+            }
+        }
+        Ok(topics)
+    }
+
+    /// The roles that may do less with the topic than they want.
+    fn lacking<'a>(
+        &self,
+        topic: &str,
+        wanted: impl Iterator<Item = (&'a String, &'a BTreeSet<String>)>,
+    ) -> Vec<&'a String> {
         let mut roles = Vec::new();
-        for (role, actions) in self.on(topic) {
-            if ACTIONS
-                .iter()
-                .any(|it| actions.contains(*it) && !remote.allows(remote_topic, role, it))
-            {
+        for (role, actions) in wanted {
+            if ACTIONS.iter().any(|it| actions.contains(*it) && !self.allows(topic, role, it)) {
                 roles.push(role);
             }
         }
@@ -177,6 +219,6 @@ mod tests {
             json!({"b": {"split": ["produce"]}}),
             "ops",
         );
-        assert_eq!(source.missing("a-partition-0", &remote, "b-partition-0"), ["own", "half"]);
+        assert_eq!(remote.lacking("b-partition-0", source.on("a-partition-0")), ["own", "half"]);
     }
 }

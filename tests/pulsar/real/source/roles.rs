@@ -190,6 +190,9 @@ fn what_pulsar_2_10_cannot_show_is_refused_by_name() {
     let route = Route::with_role(&clusters, Role::TenantAdmin);
     route.admin(format!("retain {}", route.namespace));
     route.with_backlog("plain");
+    let absent = format!("persistent://{}/plain-DLQ", route.namespace);
+    route.set("west", &absent, r#"POST permissions/billing ["produce"]"#);
+    route.expect("check --policies --permissions", 0, &format!("grants of billing on {absent}"));
     route.copy_tenant();
     route.expect("cutover --terminate --yes", 1, "Pulsar 2.10.5 cannot record");
     route.expect("cutover", 0, "\nGO");
