@@ -245,7 +245,15 @@ impl Change<'_> {
             || matches!(table::kind(name), Kind::ClusterSpecific | Kind::Unsupported);
         let [source, remote] =
             [&self.source, &self.remote].map(|it| it.get(name).filter(|_| !is_opaque).cloned());
-        PolicyFinding { source, remote, ..PolicyFinding::new(self.resource, name, outcome) }
+        let mut finding =
+            PolicyFinding { source, remote, ..PolicyFinding::new(self.resource, name, outcome) };
+        let is_unseen =
+            name == RETENTION && self.source.get(DEFAULT_RETENTION) == Some(&Value::Null);
+        if is_unseen && outcome == PolicyOutcome::Kept {
+            finding.detail =
+                "the remote has its own, and the role cannot see the source's default".into();
+        }
+        finding
     }
 
     /// Corrects the plan where the outcome depends on more than the two resources.
@@ -384,8 +392,7 @@ impl Change<'_> {
                 // A topic's retention must also exceed the brokers' default quota, which most roles cannot see.
                 Some(Err(error)) if name == RETENTION && self.has_interim_retention() => {
                     let detail = format!(
-                        "the remote keeps more, because it refuses the source's limit ({error}); \
-                         set a larger limit there"
+                        "the remote keeps more, because it refuses the source's limit: {error}"
                     );
                     self.findings
                         .push(PolicyFinding { detail, ..self.finding(name, PolicyOutcome::Kept) });

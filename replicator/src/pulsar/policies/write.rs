@@ -12,6 +12,9 @@ use crate::pulsar::client::admin::permitted;
 use crate::pulsar::client::broker_text::Phrase;
 use crate::pulsar::wire::ServerError;
 
+const BELOW_QUOTA: &str = "it is below a backlog quota of the remote, which can be the brokers' \
+    default; set a larger retention on it there";
+
 impl Policies {
     pub(super) async fn write(
         &self,
@@ -49,7 +52,12 @@ impl Policies {
             if reply.status == StatusCode::METHOD_NOT_ALLOWED && table::kind(name) == Kind::Policy {
                 return Err(PulsarError::Unfit(NO_TOPIC_POLICIES.into()));
             }
-            reply.ok()?;
+            match reply.ok() {
+                Err(error) if error.says(Phrase::RetentionBelowQuota) => {
+                    return Err(PulsarError::Unfit(BELOW_QUOTA.into()));
+                }
+                written => drop(written?),
+            }
         }
         Ok(())
     }

@@ -13,7 +13,7 @@ use super::topics::SHARED_TIME;
 use super::transport::Transport;
 use crate::pulsar::client::recent::{Cached, Recent};
 
-/// It is off by default before Pulsar 4.1.
+/// It is off by default in Pulsar 4.0, and on in 4.2.
 pub(crate) const BATCH_INDEX_ACKS: &str = "acknowledgmentAtBatchIndexLevelEnabled";
 const PATH: &str = "brokers/configuration/runtime";
 
