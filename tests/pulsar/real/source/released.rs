@@ -14,6 +14,8 @@ const VARYING: &[&str] = &[
     ".not_carried",
     ".mark_delete",
     ".last_entry",
+    ".findings.first",
+    ".findings.last",
     ".replicated",
     ".bytes",
 ];
