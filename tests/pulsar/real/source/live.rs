@@ -66,7 +66,7 @@ impl Route<'_> {
         following
     }
 
-    pub(super) fn until_noted(&self, topic: &str, word: &str) {
+    fn until_noted(&self, topic: &str, word: &str) {
         until(word, || {
             self.show("west", topic, "stats")["subscriptions"]["georepl.east"]
                 .to_string()

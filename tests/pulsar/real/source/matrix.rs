@@ -111,10 +111,22 @@ impl<'a> Migration<'a> {
         [0, 1].map(|index| format!("{}-partition-{index}", self.topic))
     }
 
+    /// Waits until the sync has stored this field with the anchor of each partition.
+    fn await_note(&self, source: &str, field: &str) {
+        let anchor = if source == "west" { "georepl.east" } else { "georepl.west" };
+        for partition in self.partitions() {
+            until(field, || {
+                self.route.show(source, &partition, "stats")["subscriptions"][anchor]
+                    .to_string()
+                    .find(field)
+            });
+        }
+    }
+
     fn copy(&self) -> Background {
         self.route.run(blocks::<1>("Check")[0]);
         let following = self.route.follow(blocks::<1>("Copy and follow")[0]);
-        self.partitions().iter().for_each(|it| self.route.until_noted(it, "through"));
+        self.await_note("west", "through");
         self.route.until_synced();
         following
     }
@@ -130,7 +142,7 @@ impl<'a> Migration<'a> {
         // This clean-up must not reach the backlog in east.
         self.await_traffic("west");
         self.route.admin(format!("clear {} {AUDIT}", self.topic));
-        self.partitions().iter().for_each(|it| self.route.until_noted(it, "has_moved"));
+        self.await_note("west", "has_moved");
         self.route.admin(format!("unsubscribe {} {AUDIT}", self.topic));
         self.start_consumer("east", AUDIT);
     }
@@ -208,7 +220,7 @@ impl<'a> Migration<'a> {
         let [follow, switch, clean_up] = blocks("Move back");
         let following = self.route.follow(follow);
         self.start_producer("east");
-        self.await_traffic("west");
+        self.await_note("east", "through");
         self.switch(switch, "east", &[BILLING, AUDIT]);
         self.clean_up(following, clean_up, ["east", "west"]);
         for name in [BILLING, AUDIT] {
