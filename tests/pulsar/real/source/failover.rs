@@ -260,6 +260,7 @@ fn rehearsal_consumer_is_found_by_a_part_of_a_batch_and_after_a_local_message() 
 }
 
 #[test]
+#[ignore = "slow: .ci/full servers"]
 fn entries_that_a_transaction_hides_on_either_side_do_not_count_as_synced() {
     let route = Route::new(&TRANSACTIONAL);
     let [skipped, consumed] = ["skipped", "consumed"].map(|name| route.topic(name));
@@ -445,6 +446,7 @@ fn topic_that_was_terminated_in_an_empty_ledger_is_compared() {
 }
 
 #[test]
+#[ignore = "slow: .ci/full servers"]
 fn restore_under_an_open_transaction_at_the_remote_is_not_sent_twice() {
     let route = Route::new(&TRANSACTIONAL);
     let topic = route.topic("t");

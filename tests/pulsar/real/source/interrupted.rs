@@ -22,6 +22,7 @@ impl Route<'_> {
 }
 
 #[test]
+#[ignore = "slow: .ci/full servers"]
 fn backup_that_is_killed_during_its_start_fails_a_restore_for_all_its_topics() {
     let route = Route::new(&SHARED);
     let Route { shell, west, namespace, .. } = &route;

@@ -31,6 +31,7 @@ fn sync_of_an_empty_topic_does_not_acknowledge_the_copies_of_another() {
 }
 
 #[test]
+#[ignore = "slow: .ci/full servers"]
 fn backup_takes_a_name_for_one_topic_until_that_is_deleted() {
     for option in ["--subscriptions", "--forward"] {
         let route = Route::new(&SHARED);
@@ -90,6 +91,7 @@ fn copy_of_a_backup_takes_no_second_backup_of_the_cluster() {
 }
 
 #[test]
+#[ignore = "slow: .ci/full servers"]
 fn restore_fails_if_a_seek_has_sent_the_messages_to_the_backup_again() {
     let route = Route::new(&SHARED);
     let (Route { shell, west, east, .. }, topic) = (&route, route.backed_up("t"));

@@ -244,6 +244,7 @@ fn every_policy_arrives_and_the_harmful_ones_only_with_go() {
 }
 
 #[test]
+#[ignore = "slow: .ci/full servers"]
 fn restore_from_a_copy_of_a_backup_refills_an_empty_cluster() {
     let route = Route::west_only(&SHARED);
     let made = with_every_policy(&route);

@@ -326,6 +326,7 @@ fn check_and_replicate_warn_if_the_remote_has_the_newer_schema_first() {
 }
 
 #[test]
+#[ignore = "slow: .ci/full servers"]
 fn restored_remote_is_noticed_by_an_old_anchor_and_its_deletion_after_the_advised_seek() {
     let route = Route::new(&SHARED);
     let topic = route.topic("t");
@@ -573,6 +574,7 @@ fn restore_fails_if_the_backup_has_got_messages_from_two_clusters() {
 }
 
 #[test]
+#[ignore = "slow: .ci/full servers"]
 fn restore_in_place_is_noticed_while_following_and_after_another_message() {
     let route = Route::new(&SHARED);
     let (Route { shell, west, .. }, topic) = (&route, route.backed_up("t"));
