@@ -42,7 +42,7 @@ pub struct Reader {
     has_responded: bool,
     /// It ends in the compacted history, which is before its mark-delete position from the start.
     ends_in_history: bool,
-    /// Its end may be that of the compacted ledger, which it does not read.
+    /// Its end may be that of the compacted ledger, or lie in an open transaction.
     is_end_doubtful: bool,
     /// The messages that the broker has delivered.
     received: u64,
@@ -76,7 +76,7 @@ impl Reader {
     }
 
     /// A broker reports no last entry for a topic that was terminated in an empty ledger, and an old one
-    /// a wrong entry for a compacted topic. This takes the end from the admin API.
+    /// a wrong entry after a compaction or in a transaction. This takes the end from the admin API.
     /// Returns whether any other topic has only invisible entries.
     pub(crate) async fn correct_end(&mut self, topic: &str) -> Result<bool, AdminError> {
         let admin = Admin::of(self.seat.connection.config());
@@ -87,6 +87,13 @@ impl Reader {
         if self.is_end_doubtful && stats.ledgers.next(stats.horizon).is_none() {
             self.end =
                 stats.ledgers.last().map_or(MessageId::NONE, |last| id_before(Place::after(last)));
+        }
+        if self.is_end_doubtful
+            && let Some(hidden) = admin.hidden_from(topic).await?
+        {
+            let visible =
+                if hidden.entries > 0 { Some(hidden) } else { stats.ledgers.end_before(hidden) };
+            self.end = self.end.min(visible.map_or(MessageId::NONE, id_before));
         }
         let Some(last) = stats.ledgers.last().filter(|_| !self.end.is_entry()) else {
             return Ok(false);

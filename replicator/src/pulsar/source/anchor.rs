@@ -212,8 +212,12 @@ impl Anchor {
     /// Whether an open transaction keeps the entries after `place` from every reader.
     pub(super) async fn is_hidden_from(&self, place: Place) -> Result<bool, CursorError> {
         if self.seat.connection.may_report_wrong_end() {
-            let (admin, topic) = (self.source.admin(), &self.topic);
-            return Ok(admin.open_transactions(topic, &admin.stats(topic).await?).await? > 0);
+            return Ok(self
+                .source
+                .admin()
+                .hidden_from(&self.topic)
+                .await?
+                .is_some_and(|it| it <= place));
         }
         Ok(place_after(self.seat.positions().await?.0) <= place)
     }

@@ -6,8 +6,7 @@ use serde_json::json;
 use super::{Route, copying, gaps};
 use crate::real::Clusters;
 
-/// The `command` must fail while a transaction is open.
-fn only_committed_transactions_arrive(clusters: &Clusters, command: &str, complaint: &str) {
+fn only_committed_transactions_arrive(clusters: &Clusters) {
     let route = Route::new(clusters);
     let topic = route.topic("t");
     let begin = |from| clusters.java(format!("begin west {topic} --from {from} --count 2"));
@@ -26,8 +25,8 @@ fn only_committed_transactions_arrive(clusters: &Clusters, command: &str, compla
     begin(4);
     route.arrive(&topic, 0..4);
     assert_eq!(route.until_reason(&topic, "transaction-open")["stuck"], false);
-    let report = route.failure(&route.line(command, &topic));
-    assert!(report.contains(complaint), "{report}");
+    let report = route.failure(&route.line("verify", &topic));
+    assert!(report.contains("an open transaction or an entry filter"), "{report}");
     clusters.java(format!("commit west {topic}"));
     route.arrive(&topic, 0..6);
     until("the marker to be acknowledged", || (route.why(&topic)["backlog"] == 0).then_some(()));
@@ -98,11 +97,7 @@ fn faults_lose_and_repeat_nothing(clusters: &Clusters) {
 #[ignore = "slow: .ci/full servers"]
 fn transactions_and_faults_of_both_clusters_lose_and_repeat_nothing() {
     let clusters = Clusters::up("--second west,east --transactions");
-    only_committed_transactions_arrive(
-        &clusters,
-        "verify",
-        "an open transaction or an entry filter",
-    );
+    only_committed_transactions_arrive(&clusters);
     faults_lose_and_repeat_nothing(&clusters);
 }
 
@@ -169,7 +164,7 @@ fn crashes_of_the_source_and_of_the_replicator_lose_and_repeat_nothing() {
 #[ignore = "slow: .ci/full releases"]
 fn pulsar_2_11_is_a_source_of_transactions() {
     let clusters = Clusters::up("--west-version 2.11.0 --transactions");
-    only_committed_transactions_arrive(&clusters, "cutover --dry-run", "open-transaction");
+    only_committed_transactions_arrive(&clusters);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Finds a topic's open transactions.
 
+use georepl_cursor::Place;
 use parking_lot::Mutex;
 use serde::Deserialize;
 use tokio::time::Instant;
@@ -9,6 +10,7 @@ use super::topics::SHARED_TIME;
 use super::{Admin, AdminError};
 use crate::pulsar::client::broker_text::Phrase;
 use crate::pulsar::client::error::PulsarError;
+use crate::pulsar::client::ledgers::parse_place;
 use crate::pulsar::wire::ServerError;
 
 /// When a broker last responded that its transaction coordinator is disabled.
@@ -22,6 +24,9 @@ struct Stats {
     /// Pulsar 2.10 lacks it.
     #[serde(rename = "ongoingTxnSize")]
     open: Option<u64>,
+    /// Only a buffer has it.
+    #[serde(rename = "maxReadPosition")]
+    last_visible: Option<String>,
 }
 
 impl Admin<'_> {
@@ -52,18 +57,29 @@ impl Admin<'_> {
         Ok(self.count_open(topic, &path).await? > 0)
     }
 
-    async fn count_open(self, topic: &str, path: &str) -> Result<u64, AdminError> {
+    /// Where the entries begin that an open transaction hides from every reader. `None` if the broker reports none.
+    pub(crate) async fn hidden_from(self, topic: &str) -> Result<Option<Place>, AdminError> {
+        let stats = self.transaction_stats(&buffer_path(topic)?).await?;
+        Ok(stats.filter(|it| it.open > Some(0)).and_then(|it| parse_place(&it.last_visible?)))
+    }
+
+    /// `None` if transactions are disabled.
+    async fn transaction_stats(self, path: &str) -> Result<Option<Stats>, AdminError> {
         let disabled = self.config.cache::<Disabled>();
         if disabled.0.lock().is_some_and(|time| time.elapsed() < SHARED_TIME) {
-            return Ok(0);
+            return Ok(None);
         }
-        let stats = match self.read::<Stats>(path).await {
+        match self.read(path).await {
             Err(error) if error.says(Phrase::TransactionsDisabled) => {
                 *disabled.0.lock() = Some(Instant::now());
-                return Ok(0);
+                Ok(None)
             }
-            stats => stats?,
-        };
+            stats => stats.map(Some),
+        }
+    }
+
+    async fn count_open(self, topic: &str, path: &str) -> Result<u64, AdminError> {
+        let Some(stats) = self.transaction_stats(path).await? else { return Ok(0) };
         match (&*stats.state, stats.open) {
             ("Initializing", _) => {
                 let message = format!("the broker is loading the transactions of {topic}");
