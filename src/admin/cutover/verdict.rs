@@ -500,8 +500,8 @@ impl Judge<'_> {
             match threat {
                 Threat::Backlog(cause) => self.block(Reason::WouldLose, cause),
                 Threat::UnknownTtl => {
-                    let remedy =
-                        "give the remote's namespace the source's TTL, which is 0 if it has none";
+                    let remedy = "use a role that administers the remote's tenant; if it does, \
+                        give the remote's namespace the source's TTL, which is 0 if it has none";
                     self.block(Reason::Unchecked, format!("{threat}; {remedy}"));
                 }
                 risk => self.warn(risk),
