@@ -183,16 +183,20 @@ impl Topic {
         if next(from).is_none() {
             return Ok(None);
         }
-        if self.open_transactions(&self.stats().await?).await? == 0 {
-            // A transaction may have been committed since the scan.
-            let mut first = None;
-            let visit = |entry: Scanned, _: &Facts<'_>| {
-                first = Some(entry.at);
-                ControlFlow::Break(())
-            };
-            Box::pin(self.scan((from, to), ("", TopicStart::default()), visit)).await?;
-            return Ok(first);
-        }
+        let hidden_from = match self.open_transactions(&self.stats().await?).await? {
+            0 => None,
+            _ => self.admin().hidden_from(&self.name).await?,
+        };
+        // A transaction may have been committed since the scan.
+        let mut first = None;
+        let visit = |entry: Scanned, _: &Facts<'_>| {
+            first = Some(entry.at);
+            ControlFlow::Break(())
+        };
+        Box::pin(self.scan((from, to), ("", TopicStart::default()), visit)).await?;
+        let (None, Some(hidden_from)) = (first, hidden_from) else { return Ok(first) };
+        // The scan has passed the aborted messages before it, which Pulsar 2 does not report as such.
+        from = from.max(hidden_from);
         while let Some(entry) = next(from)
             && self.is_withheld(entry).await?
         {

@@ -165,6 +165,15 @@ fn crashes_of_the_source_and_of_the_replicator_lose_and_repeat_nothing() {
 fn pulsar_2_11_is_a_source_of_transactions() {
     let clusters = Clusters::up("--west-version 2.11.0 --transactions");
     only_committed_transactions_arrive(&clusters);
+
+    // An aborted transaction before an open one is no lost backlog.
+    let route = Route::new(&clusters);
+    let topic = route.with_backlog("t");
+    clusters.java(format!("begin west {topic} --from 100 --count 2"));
+    clusters.java(format!("abort west {topic}"));
+    route.replicate(&format!("{topic} --subscriptions"), 0);
+    clusters.java(format!("begin west {topic} --from 3"));
+    route.cutover(" --rehearse", 0);
 }
 
 #[test]
