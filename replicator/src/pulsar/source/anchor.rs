@@ -131,10 +131,12 @@ impl Anchor {
         begin: &Begin,
         remembered: Option<Stamp>,
         erased: Option<Stamp>,
+        uncopied: Option<Record>,
     ) -> Result<Loaded, CursorError> {
         let subscription = self.source.subscription(&self.topic, &self.name).await?;
         let internals = self.source.internals(&self.topic).await?;
-        let (found, expired) = (subscription.record(&self.name)?, subscription.expired);
+        let (found, expired) =
+            (subscription.record(&self.name)?.or(uncopied), subscription.expired);
         let stored = found.clone().filter(|record| record.topic == *self.topic);
         let Some(mut record) = stored.clone() else {
             let (mut record, is_stamped) = match &found {

@@ -103,7 +103,10 @@ impl PulsarSource {
                 else {
                     continue;
                 };
-                let stored = subscription.record(&name)?;
+                let stored = match subscription.record(&name)? {
+                    None => self.uncopied_record(topic, &name).await?,
+                    stored => stored,
+                };
                 let is_recorded = stored.is_some();
                 let (mut record, is_stamped) = match stored {
                     Some(mut record) if record.topic == topic => {

@@ -280,9 +280,10 @@ impl PulsarSource {
                 if !self.owned_elsewhere.lock().remove(&key) {
                     Box::pin(self.admit(topic, remote, &options.start)).await?;
                 }
+                let uncopied = self.uncopied_record(topic, &key.1).await?;
                 let (anchor, erased) =
                     Anchor::connect(self.clone(), topic, remote, options.evict).await?;
-                let loaded = anchor.load(&options.start, remembered, erased).await?;
+                let loaded = anchor.load(&options.start, remembered, erased, uncopied).await?;
                 Session::open(anchor, loaded).await
             };
             match Box::pin(open).await {

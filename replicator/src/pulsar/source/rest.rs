@@ -13,10 +13,10 @@ use super::error::CursorError;
 use super::machine::Survey;
 use super::record::{PROPERTY, Record, Stamp};
 use crate::message::{Frame, unix_time_ms};
-use crate::partition::root;
+use crate::partition::{partition_of, root};
 use crate::pulsar::client::admin::{
     Admin, AdminError, Creation, CursorStats, EffectivePolicies, InternalStats, Policy, Quota,
-    permitted, topic_resource,
+    found, permitted, topic_resource,
 };
 use crate::pulsar::client::ledgers::{ORIGIN, place_after};
 use crate::pulsar::wire::MessageId;
@@ -129,6 +129,27 @@ impl PulsarSource {
         name: &str,
     ) -> Result<Subscription, CursorError> {
         self.subscriptions(topic).await?.remove(name).ok_or_else(|| not_shown(name))
+    }
+
+    /// The record of partition 0, for an unused anchor that the broker has added to a new partition without it.
+    pub(super) async fn uncopied_record(
+        &self,
+        topic: &str,
+        name: &str,
+    ) -> Result<Option<Record>, CursorError> {
+        let Some((root, 1..)) = partition_of(topic) else { return Ok(None) };
+        if self.admin().copies_subscription_properties().await? {
+            return Ok(None);
+        }
+        let own = found(self.admin().stats(topic).await)?
+            .and_then(|mut it| it.subscriptions.remove(name));
+        if own.is_none_or(|it| it.properties.contains_key(PROPERTY) || !it.consumers.is_empty()) {
+            return Ok(None);
+        }
+        match self.subscriptions(&format!("{root}-partition-0")).await {
+            Err(CursorError::NotFound(_)) => Ok(None),
+            first => first?.get(name).map_or(Ok(None), |it| it.record(name)),
+        }
     }
 
     pub(super) async fn write_record(&self, name: &str, record: &Record) -> Result<(), AdminError> {

@@ -144,6 +144,12 @@ impl Admin<'_> {
         Ok(!self.release().await?.is_before([3, 0, 0]))
     }
 
+    /// Whether an added partition's subscriptions surely get the properties of the first partition's. In
+    /// 2.11.0 they do not.
+    pub(crate) async fn copies_subscription_properties(self) -> Result<bool, AdminError> {
+        Ok(!self.release().await?.is_before([3, 0, 0]))
+    }
+
     /// Whether a role that administers the tenant may set this policy of a namespace.
     pub(crate) async fn may_set(self, policy: &str) -> Result<bool, AdminError> {
         Ok(policy != "delayedDelivery" || !self.broker_settings().await?.is_hidden())
