@@ -74,12 +74,18 @@ fn expired_backlog_that_was_never_seen_is_reported_until_it_is_dismissed() {
     // An operator's first reaction must not erase the evidence.
     route.admin(format!("ttl {} 86400", route.namespace));
     route.produce(&topic, 5..7);
-    let report = route.replicate(&topic, 1);
-    assert!(report["gap"].as_str().unwrap().starts_with("possible gap"), "{report}");
-    route.arrive(&topic, [0, 1, 5, 6]);
+    let [report, error] = route.shell.run(&route.line("replicate --json", &topic), 1);
+    // A 3.0 broker proves that entries were deleted, and such a gap blocks.
+    if !error.contains("gap: entries after") {
+        let report =
+            &serde_json::from_str::<serde_json::Value>(&report).expect(&error)["topics"][0];
+        assert!(report["gap"].as_str().unwrap().starts_with("possible gap"), "{report}");
+        route.arrive(&topic, [0, 1, 5, 6]);
+    }
     assert_eq!(route.why(&topic)["stuck"], true);
     route.operate(&format!("skip {topic} --gap --yes"), 0);
     route.replicate(&topic, 0);
+    route.arrive(&topic, [0, 1, 5, 6]);
 }
 
 #[test]
