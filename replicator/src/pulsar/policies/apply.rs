@@ -51,7 +51,14 @@ impl Policies {
         source: &Settings,
         rules: &Rules<'_>,
     ) -> Result<Vec<PolicyFinding>, PulsarError> {
-        self.apply_boxed((name, resource), source, rules).await
+        let mut findings = self.apply_boxed((name, resource), source, rules).await?;
+        // A finding has the source's name, which hides that a mapped value also reaches other topics.
+        for finding in findings.iter_mut().filter(|_| rules.origin.namespace.is_some()) {
+            if matches!(finding.outcome, PolicyOutcome::Copied | PolicyOutcome::Pending) {
+                finding.detail += &format!(", for all topics of {}", resource.name());
+            }
+        }
+        Ok(findings)
     }
 
     fn apply_boxed<'a>(

@@ -80,6 +80,18 @@ fn role_that_the_remote_lacks_is_named_until_it_has_a_grant() {
 }
 
 #[test]
+fn grant_of_a_mapped_namespace_names_the_topics_that_it_opens() {
+    let route = Route::with_role(&LTS, Role::TenantAdmin);
+    route.with_backlog("t");
+    route.set("west", &route.space(), r#"POST permissions/billing ["consume"]"#);
+    let shared = format!("{}/shared", route.tenant());
+    let options = format!("--policies --permissions --map {}={shared}", route.namespace);
+    for command in ["check", "replicate"] {
+        route.expect(&format!("{command} {options}"), 0, &format!("for all topics of {shared}"));
+    }
+}
+
+#[test]
 fn policy_that_needs_a_superuser_fails_until_one_has_set_it() {
     let route = Route::with_role(&LTS, Role::TenantAdmin);
     route.with_backlog("t");
