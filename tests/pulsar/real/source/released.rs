@@ -27,7 +27,8 @@ fn reports_of_a_migration_are_unchanged() {
 
 fn replay_migration(release: &str) {
     let route = Route::new(&SHARED);
-    for row in rows(&format!("{release}/migration.jsonl")) {
+    for mut row in rows(&format!("{release}/migration.jsonl")) {
+        remove_ledger_order_warnings(&mut row["report"]);
         let Some(command) = row["command"].as_str() else {
             SHARED.java(row["tool"].as_str().unwrap());
             continue;
@@ -39,6 +40,15 @@ fn replay_migration(release: &str) {
         } else {
             assert_eq!(differences(&row["report"], &found, VARYING), [""; 0], "{command}");
         }
+    }
+}
+
+/// The tests that ran earlier decide which cluster has the lower ledger IDs.
+fn remove_ledger_order_warnings(report: &mut Value) {
+    let partitions = report.get_mut("partitions").and_then(Value::as_array_mut);
+    for partition in partitions.into_iter().flatten() {
+        let warnings = partition["warnings"].as_array_mut().unwrap();
+        warnings.retain(|it| !it.as_str().unwrap().contains("ledger IDs are lower"));
     }
 }
 
