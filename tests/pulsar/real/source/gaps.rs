@@ -76,7 +76,9 @@ fn expired_backlog_that_was_never_seen_is_reported_until_it_is_dismissed() {
     route.produce(&topic, 5..7);
     let [report, error] = route.shell.run(&route.line("replicate --json", &topic), 1);
     // A 3.0 broker proves that entries were deleted, and such a gap blocks.
-    if !error.contains("gap: entries after") {
+    if std::env::var("GEOREPL_RIG").is_ok_and(|it| it.contains("--west-version 3.0")) {
+        assert!(error.contains("gap: entries after"), "{report}{error}");
+    } else {
         let report =
             &serde_json::from_str::<serde_json::Value>(&report).expect(&error)["topics"][0];
         assert!(report["gap"].as_str().unwrap().starts_with("possible gap"), "{report}");
