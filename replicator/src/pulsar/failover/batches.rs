@@ -387,7 +387,7 @@ async fn has_dispatched(
     rest: Range<Place>,
     read_compacted: bool,
 ) -> Result<bool, PulsarError> {
-    // A broker passes over superseded and delayed messages without acknowledging them.
+    // A broker skips superseded and delayed messages without acknowledging them.
     let mut may_skip = read_compacted;
     if let Some(stats) = topic.stats().await?.subscriptions.get(name) {
         if stats.consumers.len() > 1 {

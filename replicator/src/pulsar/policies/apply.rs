@@ -285,14 +285,14 @@ impl Change<'_> {
                 .await?;
         }
         for step in steps.iter_mut().filter(|it| it.outcome == PolicyOutcome::Waiting) {
-            let setting = (&*step.setting, &self.source[&step.setting]);
+            let setting @ (name, value) = (&*step.setting, &self.source[&step.setting]);
             *step = match policies.obstacle(resource, setting).await? {
                 Some(why) => step.clone().held(&why),
                 None if own_retention.as_ref().is_some_and(|it| exceeds_retention(setting, it)) => {
                     step.clone().held("the remote's retention is below it; raise that")
                 }
-                None if policies.is_relief(resource, setting, step.remote.as_ref()).await? => {
-                    self.finding(setting.0, PolicyOutcome::Pending)
+                None if policies.is_relief(resource, name, value, step.remote.as_ref()).await? => {
+                    self.finding(name, PolicyOutcome::Pending)
                 }
                 None => continue,
             };

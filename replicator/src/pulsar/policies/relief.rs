@@ -19,7 +19,8 @@ impl Policies {
     pub(super) async fn is_relief(
         &self,
         resource: &Resource,
-        (setting, value): (&str, &Value),
+        setting: &str,
+        value: &Value,
         own: Option<&Value>,
     ) -> Result<bool, PulsarError> {
         if setting != INACTIVITY && limit(setting, value).is_none() {
