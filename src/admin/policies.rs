@@ -6,7 +6,8 @@ pub use georepl_replicator::pulsar::policies::{PolicyFinding, PolicyOutcome};
 
 use super::Admin;
 use crate::error::Error;
-use crate::manager::{PolicySync, Remote};
+use crate::manager::Remote;
+use crate::manager::pulsar::PolicySync;
 use crate::pattern::Pattern;
 
 impl Admin {

@@ -360,7 +360,7 @@ impl Admin {
 
     #[cfg(feature = "pulsar")]
     async fn incomplete_backup(&self, topic: &str) -> Option<String> {
-        match crate::manager::Records::load(self.source().region()?, topic).await {
+        match crate::manager::pulsar::Records::load(self.source().region()?, topic).await {
             Ok(records) => records.last_runs().iter().find_map(|run| run.describe_incomplete()),
             Err(error) => Some(error.to_string()),
         }

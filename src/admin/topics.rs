@@ -30,7 +30,7 @@ impl Admin {
     pub async fn create_missing_topics(&self) -> Result<(), Error> {
         use georepl_replicator::EmbeddedTopics;
         let Some(region) = self.source().region() else { return Ok(()) };
-        for topic in crate::manager::Run::missing_topics(region).await? {
+        for topic in crate::manager::pulsar::Run::missing_topics(region).await? {
             region.topic(&topic).await.map_err(Error::other)?;
         }
         Ok(())
@@ -223,7 +223,7 @@ impl Admin {
                     region.delete_unopened_topic(topic).await.map_err(Error::other)?;
                 }
                 #[cfg(feature = "pulsar")]
-                crate::manager::Records::forget(region, topic).await?;
+                crate::manager::pulsar::Records::forget(region, topic).await?;
                 tracing::warn!(topic, entries, "an operator deleted the topic");
                 for (remote, entries) in undelivered {
                     self.manager.report_dropped((topic, &remote), Cause::Removal, entries).await;

@@ -201,7 +201,7 @@ impl Admin {
         let Some(region) = self.source().region() else { return Ok(()) };
         let stored = crate::manager::SubscriptionPositions::load(region, topic).await?;
         // Without subscriptions, the region may be a plain remote of a cluster that has the originals.
-        let runs = crate::manager::Run::load(region, topic).await?;
+        let runs = crate::manager::pulsar::Run::load(region, topic).await?;
         if stored.iter().any(|it| it.cluster() == remote) {
             let last = region.inspect(topic).await?.and_then(|it| it.last_confirmed());
             georepl_replicator::filter::Scope::begin_restore(progress, last);

@@ -34,7 +34,6 @@ const RECORDED: [(&str, State); 15] = [
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(not(feature = "pulsar"), expect(dead_code, reason = "some are for a Pulsar source"))]
 pub(crate) enum Reason {
     Starting,
     Idle,

@@ -37,7 +37,6 @@ pub(super) struct Context {
     pub(super) losses: Arc<Losses>,
     pub(super) survey: Survey,
     pub(super) filter: Mutex<Option<TopicFilter>>,
-    #[cfg(feature = "pulsar")]
     pub(super) sharding: std::sync::OnceLock<super::shard::Sharding>,
     /// By remote. The rules and the replications own them.
     quotas: Mutex<BTreeMap<String, Weak<Quota>>>,
@@ -55,7 +54,6 @@ impl Context {
             losses: losses.clone(),
             survey: Survey::new(source.clone(), slots.clone(), metrics.clone(), losses),
             filter: Mutex::default(),
-            #[cfg(feature = "pulsar")]
             sharding: <_>::default(),
             quotas: Mutex::default(),
             source,
@@ -90,7 +88,6 @@ impl Context {
             quota: self.quota(remote.name()),
             options,
             replication: replication.clone(),
-            #[cfg(feature = "pulsar")]
             sharding: self.sharding.get().cloned(),
             idle_timeout: options.idle_timeout,
             attempt_start: tokio::time::Instant::now().into(),

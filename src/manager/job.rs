@@ -19,7 +19,6 @@ pub(crate) struct Job {
     pub(super) quota: Arc<Quota>,
     pub(super) options: Options,
     pub(super) replication: Replication,
-    #[cfg(feature = "pulsar")]
     pub(super) sharding: Option<super::shard::Sharding>,
     /// That of the next replicator.
     pub(super) idle_timeout: Duration,

@@ -5,24 +5,22 @@
 //! [`Manager::apply`] runs the replications that a set of [`Rules`] requires, and
 //! [`Manager::start`] starts a single one.
 
+#![cfg_attr(
+    not(feature = "pulsar"),
+    allow(dead_code, unreachable_pub, reason = "only `pulsar` uses some items")
+)]
+
 pub(crate) mod assess;
-#[cfg(feature = "pulsar")]
-mod backup;
+mod attempt;
 mod context;
-#[cfg(feature = "pulsar")]
-mod destination;
 mod discovery;
 mod job;
 mod losses;
 mod monitor;
 mod names;
 mod options;
-#[cfg(feature = "pulsar")]
-mod policies;
-#[cfg(feature = "pulsar")]
-mod policy_log;
 mod progress;
-#[cfg(feature = "pulsar")]
+#[cfg_attr(not(feature = "pulsar"), path = "without_pulsar.rs")]
 pub(crate) mod pulsar;
 mod reconciler;
 mod remote;
@@ -30,8 +28,7 @@ mod replication;
 mod restore;
 mod retries;
 mod rules;
-#[cfg(feature = "pulsar")]
-mod shard;
+pub(crate) mod shard;
 pub(crate) mod slots;
 mod stall;
 mod start;
@@ -49,26 +46,18 @@ pub use georepl_replicator::Rate;
 use georepl_replicator::metrics::Metrics;
 #[doc(no_inline)]
 pub use georepl_replicator::metrics::ReplicationState as State;
-#[cfg(feature = "pulsar")]
-use georepl_replicator::pulsar::PulsarSource;
 use georepl_replicator::{MemoryUsage, SchemaSource};
 use parking_lot::Mutex;
 
-#[cfg(feature = "pulsar")]
-pub use self::backup::{PolicyRecord, RunUpdate, SchemaHistory};
-#[cfg(feature = "pulsar")]
-pub(crate) use self::backup::{Records, Run};
 use self::context::Context;
 pub(crate) use self::losses::Cause;
 pub use self::losses::Dropped;
 use self::losses::Losses;
 pub use self::names::{NameMap, Rename};
 pub use self::options::Options;
-#[cfg(feature = "pulsar")]
-pub(crate) use self::policies::PolicySync;
 pub use self::progress::{Counters, Progress, Snapshot};
 #[cfg(feature = "pulsar")]
-pub use self::pulsar::PulsarTarget;
+pub use self::pulsar::{PolicyRecord, PulsarTarget, RunUpdate, SchemaHistory};
 pub use self::reconciler::Applied;
 use self::reconciler::Reconciler;
 pub use self::remote::Remote;
@@ -78,22 +67,15 @@ pub(crate) use self::retries::Retries;
 pub use self::rules::{Policy, Route, Rule, Rules};
 use self::slots::Slots;
 pub use self::start::Start;
-#[cfg(feature = "pulsar")]
-pub(crate) use self::transfer::{Handover, HandoverPlan, Shortfall};
 use crate::error::Error;
 pub use crate::pattern::Pattern;
 
 // Public for the other crates, the tests and released programs, but not in the reference.
-#[cfg(feature = "pulsar")]
-#[doc(hidden)]
-pub use self::backup::{SubscriptionPositions, SubscriptionStore};
 #[doc(hidden)]
 pub use self::discovery::TopicWatch;
 #[cfg(feature = "pulsar")]
-pub(crate) use self::shard::Assignment;
-#[cfg(feature = "pulsar")]
 #[doc(hidden)]
-pub use self::shard::Shard;
+pub use self::{pulsar::SubscriptionPositions, pulsar::SubscriptionStore, shard::Shard};
 use crate::region::Region;
 use crate::source::region::{RegionSource, lookup, stops};
 use crate::source::{Arrival, Link, TopicSource};
@@ -125,19 +107,6 @@ impl Manager {
     /// A manager without replications.
     pub fn new(region: Arc<Region>) -> Self {
         Self::with(Arc::new(RegionSource(region)))
-    }
-
-    /// A manager that replicates the topics of a Pulsar cluster. It stores nothing locally. A
-    /// second manager with the same rules stands by, and takes over the topics that this one releases.
-    #[cfg(feature = "pulsar")]
-    pub fn for_pulsar(source: Arc<PulsarSource>) -> Self {
-        Self::with(Arc::new(crate::source::pulsar::ClusterSource(source)))
-    }
-
-    /// The source, if it is a Pulsar cluster.
-    #[cfg(feature = "pulsar")]
-    pub fn pulsar_source(&self) -> Option<&Arc<PulsarSource>> {
-        self.source().pulsar()
     }
 
     /// Whether the source is a Pulsar cluster.
@@ -303,12 +272,7 @@ impl Manager {
     /// Whether the topic is in this process's shard, or there are no shards.
     #[doc(hidden)]
     pub fn is_in_shard(&self, topic: &str) -> bool {
-        #[cfg(feature = "pulsar")]
-        if let Some(sharding) = self.0.context.sharding.get() {
-            return sharding.shard.contains(topic);
-        }
-        let _ = topic;
-        true
+        self.0.context.sharding.get().is_none_or(|it| it.shard.contains(topic))
     }
 
     /// Sets how often a region on BookKeeper or a Pulsar source is listed, to find new topics. The

@@ -187,7 +187,6 @@ impl Task {
             });
             self.quotas = quotas.collect();
             *context.patterns.lock() = rules.patterns();
-            #[cfg(feature = "pulsar")]
             context.sharding.get().inspect(|it| it.select(rules.globs()));
             // The topics that a wider listing adds are not new.
             self.listed &= !self.watch.restrict(rules.patterns());

@@ -1,5 +1,6 @@
 //! The destination of replications.
 
+use std::any::Any;
 use std::fmt;
 use std::sync::{Arc, Once};
 
@@ -9,14 +10,8 @@ use georepl_replicator::{
 };
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-#[cfg(feature = "pulsar")]
-use super::backup::{Selection, SubscriptionStore};
-#[cfg(feature = "pulsar")]
-use super::destination::Destination;
 use super::names::NameMap;
 use super::options::Options;
-#[cfg(feature = "pulsar")]
-use super::policy_log::PolicyLog;
 use crate::error::Error;
 use crate::region::Region;
 
@@ -32,7 +27,7 @@ pub struct Remote {
     pub(super) provisional_name: Option<Arc<str>>,
     pub(super) producer: Arc<dyn RemoteProducer>,
     pub(super) is_region: bool,
-    limits: Arc<Limits>,
+    pub(super) limits: Arc<Limits>,
     pub(super) rate: Option<Rate>,
     pub(crate) names: NameMap,
     pub(super) diagnostics: Option<Arc<dyn Diagnostics>>,
@@ -42,12 +37,8 @@ pub struct Remote {
     pub(crate) permissions: bool,
     /// The warning that an earlier run copied the policies is logged for one topic only.
     pub(super) policies_notice: Arc<Once>,
-    #[cfg(feature = "pulsar")]
-    pub(super) policy_log: Arc<PolicyLog>,
-    #[cfg(feature = "pulsar")]
-    pub(super) destination: Option<Destination>,
-    #[cfg(feature = "pulsar")]
-    pub(super) selection: Arc<Selection>,
+    /// The state of a Pulsar cluster or a backup. The module `pulsar` has its type, and imports this module.
+    pub(super) pulsar: Option<Arc<dyn Any + Send + Sync>>,
 }
 
 /// What all replications to one remote share.
@@ -75,7 +66,6 @@ impl Quota {
 #[async_trait]
 pub(super) trait Diagnostics: Send + Sync {
     /// Fails if the topic cannot be replicated until the remote is reconfigured.
-    #[cfg(feature = "pulsar")]
     async fn preflight(&self, topic: &str) -> Result<(), Error>;
 
     /// Why the remote could not be searched for duplicates.
@@ -100,12 +90,7 @@ impl Remote {
             policies: false,
             permissions: false,
             policies_notice: Arc::new(Once::new()),
-            #[cfg(feature = "pulsar")]
-            policy_log: Arc::default(),
-            #[cfg(feature = "pulsar")]
-            destination: None,
-            #[cfg(feature = "pulsar")]
-            selection: Arc::default(),
+            pulsar: None,
         }
     }
 
@@ -113,48 +98,8 @@ impl Remote {
     pub fn region(region: Arc<Region>) -> Self {
         let remote =
             Self::new(region.name().clone(), Arc::new(EmbeddedRemote::new(region.clone())));
-        #[cfg(feature = "pulsar")]
         let remote = remote.subscription_store(region);
         Self { is_region: true, ..remote }
-    }
-
-    /// Carries the positions of the subscriptions whose names match one of the globs. It applies
-    /// only to a Pulsar source. A Pulsar remote needs its admin API, and a region stores the
-    /// positions for a restore.
-    #[cfg(feature = "pulsar")]
-    #[must_use]
-    pub fn subscriptions(self, globs: Vec<String>) -> Self {
-        Self { subscriptions: globs, ..self }
-    }
-
-    /// Creates missing tenants and namespaces, and copies policies, properties and a topic's termination,
-    /// from a Pulsar source or in a restore. Those that could delete or refuse the copies wait for
-    /// [`Admin::cutover`](crate::Admin::cutover). The roles must administer the tenant in both clusters.
-    #[cfg(feature = "pulsar")]
-    #[must_use]
-    pub fn policies(self, enabled: bool) -> Self {
-        Self { policies: enabled, ..self }
-    }
-
-    /// Lets [`policies`](Self::policies) include the grants and the tenants' admin roles.
-    #[cfg(feature = "pulsar")]
-    #[must_use]
-    pub fn permissions(self, enabled: bool) -> Self {
-        Self { permissions: enabled, ..self }
-    }
-
-    /// The policies that the replications to this remote have copied, and those that still differ.
-    #[cfg(feature = "pulsar")]
-    pub fn policy_findings(&self) -> Vec<georepl_replicator::pulsar::policies::PolicyFinding> {
-        self.policy_log.all()
-    }
-
-    /// Sets where a remote that is not Pulsar stores the positions of [`subscriptions`](Self::subscriptions).
-    #[cfg(feature = "pulsar")]
-    #[must_use]
-    #[doc(hidden)]
-    pub fn subscription_store(self, store: Arc<dyn SubscriptionStore>) -> Self {
-        Self { destination: Some(Destination::Store(store)), is_region: true, ..self }
     }
 
     /// Sets the window sizes and timeouts of the replicators.
@@ -216,12 +161,10 @@ impl Remote {
     /// Checks the names and the limits.
     pub(super) fn check(&self, region: &str, options: &Options) -> Result<(), Error> {
         Self::check_name(region, &self.name)?;
-        #[cfg(feature = "pulsar")]
-        if !self.subscriptions.is_empty() && self.destination.is_none() {
+        if !self.subscriptions.is_empty() && self.pulsar.is_none() {
             return Err(Error::invalid("subscriptions need Pulsar or a region as the remote"));
         }
-        #[cfg(feature = "pulsar")]
-        if self.policies && self.destination.is_none() {
+        if self.policies && self.pulsar.is_none() {
             return Err(Error::invalid("policies need Pulsar or a region as the remote"));
         }
         self.config(region, "any topic", options).validate().map_err(Error::invalid)
@@ -235,53 +178,6 @@ impl Remote {
             )));
         }
         Ok(())
-    }
-}
-
-#[cfg(feature = "pulsar")]
-impl Remote {
-    pub(crate) const fn pulsar(&self) -> Option<&Arc<georepl_replicator::pulsar::PulsarRemote>> {
-        match &self.destination {
-            Some(Destination::Pulsar(client)) => Some(client),
-            _ => None,
-        }
-    }
-
-    /// Whether a region has copies of a topic from this cluster, which a new anchor must know.
-    pub(super) async fn has_watermark(
-        &self,
-        mut source: georepl_replicator::Source,
-    ) -> Result<bool, Error> {
-        use georepl_replicator::{
-            EventSink, Incarnation, OpenError, Opening, Revision, SessionEvent, SessionEvents,
-            SessionId,
-        };
-
-        use crate::error::ErrorKind;
-
-        struct Ignore;
-        impl EventSink for Ignore {
-            fn session_event(&self, _: SessionId, _: SessionEvent) {}
-        }
-
-        source.topic = self.topic_name(&source.topic).into();
-        // The owners of an anchor are times, so this session is after the earlier anchors' and
-        // before the replicator's.
-        let session = SessionId { owner: crate::source::now_ms() - 1, counter: 0 };
-        let opening =
-            Opening { source, session, incarnation: Incarnation(1), revision: Revision(0) };
-        let open = self.producer.open(opening, SessionEvents::new(session, Arc::new(Ignore)));
-        match tokio::time::timeout(self.current_limits().open_timeout, open).await {
-            Ok(Ok(opened)) => Ok(opened.watermark.is_some()),
-            Ok(Err(
-                OpenError::LaterOwner { .. }
-                | OpenError::LaterIncarnation { .. }
-                | OpenError::LaterRevision { .. },
-            )) => Ok(true),
-            Ok(Err(error @ OpenError::NotWritable(_))) => Err(Error::other(error)),
-            Ok(Err(error)) => Err(Error::new(ErrorKind::Unreachable, error)),
-            Err(_) => Err(Error::new(ErrorKind::Unreachable, "the handshake timed out")),
-        }
     }
 }
 

@@ -114,7 +114,7 @@ pub(super) enum Phase {
 
 /// How a replication finished.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Finish {
+pub(crate) enum Finish {
     Drained,
     StoppedOrFailed,
 }
@@ -371,7 +371,6 @@ impl Replication {
         self.0.state.send_modify(|state| state.last.quarantine = entries);
     }
 
-    #[cfg(feature = "pulsar")]
     pub(super) fn set_anchor(&self, gap: Option<Gap>, backlog: u64) {
         self.change(|State { last, .. }| {
             if last.gap.is_some() && gap.is_none() {
@@ -383,7 +382,6 @@ impl Replication {
         });
     }
 
-    #[cfg(feature = "pulsar")]
     pub(super) fn set_evicted(&self, evicted: Option<Evicted>) {
         self.change(|state| state.last.evicted = evicted.map(Box::new));
     }
@@ -404,7 +402,6 @@ impl Replication {
         self.evicted().is_some()
     }
 
-    #[cfg(feature = "pulsar")]
     pub(super) fn set_synced(&self, problem: Option<Error>, warning: Option<String>) {
         let is_same = |it: &Last| it.subscription_problem.is_none() && it.warning == warning;
         if problem.is_some() || !is_same(&self.0.state.borrow().last) {
@@ -414,21 +411,18 @@ impl Replication {
         }
     }
 
-    #[cfg(feature = "pulsar")]
     pub(super) fn set_policy_problem(&self, problem: Option<Error>) {
         if problem.is_some() || self.0.state.borrow().last.policy_problem.is_some() {
             self.change(|state| state.last.policy_problem = problem);
         }
     }
 
-    #[cfg(feature = "pulsar")]
     pub(super) fn set_schema_problem(&self, problem: Option<Error>) {
         if problem.is_some() || self.0.state.borrow().last.schema_problem.is_some() {
             self.change(|state| state.last.schema_problem = problem);
         }
     }
 
-    #[cfg(feature = "pulsar")]
     pub(super) fn set_open_transaction(&self, cause: Option<String>) {
         self.change(|state| state.last.transaction = cause);
     }
@@ -471,7 +465,6 @@ impl Replication {
         self.0.state.borrow().last.repeats.clone()
     }
 
-    #[cfg(feature = "pulsar")]
     pub(super) fn set_repeats(&self, repeats: Vec<String>) {
         self.0.state.send_modify(|state| state.last.repeats = repeats);
     }
@@ -489,7 +482,6 @@ impl Replication {
         self.0.state.borrow().last.expiry_checked.map(|it| it.elapsed())
     }
 
-    #[cfg(feature = "pulsar")]
     pub(super) fn note_expiry(&self) {
         self.0.state.send_modify(|it| it.last.expiry_checked = Some(std::time::Instant::now()));
     }
@@ -502,7 +494,6 @@ impl Replication {
         self.0.state.send_modify(|state| state.counters.restarts += 1);
     }
 
-    #[cfg(feature = "pulsar")]
     pub(crate) fn failure_cause(&self) -> Option<error::Cause> {
         self.0.state.borrow().failure_cause()
     }

@@ -19,7 +19,6 @@ pub(crate) struct Retries {
 
 impl Retries {
     /// Waits for the next attempt, or returns the error if there is none.
-    #[cfg(feature = "pulsar")]
     pub(crate) async fn wait_or_fail(&mut self, error: Error) -> Result<(), Error> {
         if self.follow(Some(&error)).await { Ok(()) } else { Err(error) }
     }

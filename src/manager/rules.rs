@@ -165,7 +165,6 @@ impl Rules {
     }
 
     /// For each remote of each rule: the rule's glob, and then its exceptions.
-    #[cfg(feature = "pulsar")]
     pub(super) fn globs(&self) -> impl Iterator<Item = (&str, Vec<String>)> {
         self.rules.iter().flat_map(|rule| {
             let globs = || [&rule.pattern].into_iter().chain(&rule.except).map(Pattern::to_string);

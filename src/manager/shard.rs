@@ -7,7 +7,6 @@ use std::str::FromStr;
 
 use tokio::sync::watch;
 
-use super::Manager;
 use crate::error::Error;
 use crate::pattern::Pattern;
 
@@ -35,7 +34,7 @@ impl Shard {
     /// The topic's shard among as many shards. Processes of different versions must agree on it.
     pub(crate) fn of(self, topic: &str) -> Self {
         // Partitions take turns, so that each topic's load is spread evenly.
-        let (root, index) = georepl_replicator::pulsar::partition_of(topic).unwrap_or((topic, 0));
+        let (root, index) = georepl_replicator::partition_of(topic).unwrap_or((topic, 0));
         // The high bits of the product depend on the whole checksum.
         let hash = u64::from(crc32c::crc32c(root.as_bytes()).wrapping_mul(0x9e37_79b1));
         let count = u64::from(self.count.get());
@@ -48,7 +47,7 @@ impl Shard {
 pub(super) struct Sharding {
     pub(super) shard: Shard,
     /// By remote.
-    selections: watch::Sender<BTreeMap<String, Globs>>,
+    pub(super) selections: watch::Sender<BTreeMap<String, Globs>>,
 }
 
 /// A [`Sharding`] for one remote, as `status` sees it.
@@ -95,7 +94,7 @@ impl Sharding {
 }
 
 impl Assignment {
-    fn new(shard: Shard, globs: &Globs) -> Self {
+    pub(super) fn new(shard: Shard, globs: &Globs) -> Self {
         let patterns = |rule: &Vec<String>| rule.iter().map(|it| Pattern::unchecked(it)).collect();
         Self { shard, rules: globs.iter().map(patterns).collect() }
     }
@@ -110,42 +109,6 @@ impl Assignment {
         self.rules.iter().filter_map(|rule| rule.split_first()).any(|(pattern, except)| {
             pattern.matches(topic) && !except.iter().any(|it| it.matches(topic))
         })
-    }
-}
-
-impl Manager {
-    /// Restricts the rules to a shard of a Pulsar source, and records that with its anchors. Call it once.
-    #[doc(hidden)]
-    pub fn set_shard(&self, shard: Shard) {
-        let sharding = || Sharding { shard, selections: <_>::default() };
-        let shard = self.0.context.sharding.get_or_init(sharding).shard;
-        self.set_topic_filter(move |topic| shard.contains(topic));
-    }
-
-    /// For a shard without rules: the names or globs of what all shards send to the remote.
-    #[doc(hidden)]
-    pub fn set_selection(&self, remote: &str, globs: &[String]) {
-        self.set_selection_except(remote, globs, &[]);
-    }
-
-    /// As [`set_selection`](Self::set_selection), with exceptions to each glob.
-    #[doc(hidden)]
-    pub fn set_selection_except(&self, remote: &str, globs: &[String], except: &[String]) {
-        let rules =
-            globs.iter().map(|glob| (remote, [std::slice::from_ref(glob), except].concat()));
-        self.0.context.sharding.get().inspect(|it| it.select(rules));
-    }
-
-    /// This process's own, by remote.
-    pub(crate) fn assignments(&self) -> Vec<(String, Assignment)> {
-        let Some(Sharding { shard, selections }) = self.0.context.sharding.get() else {
-            return Vec::new();
-        };
-        let selections = selections.borrow();
-        selections
-            .iter()
-            .map(|(remote, it)| (remote.clone(), Assignment::new(*shard, it)))
-            .collect()
     }
 }
 

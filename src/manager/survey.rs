@@ -209,8 +209,7 @@ impl Survey {
             let has_seen_gap = self.gaps.lock().contains(&key);
             if let Some(gap) = it.gap.as_ref().filter(|_| is_free && !has_seen_gap) {
                 tracing::warn!(topic = &**topic, remote, "{}", gap.text);
-                #[cfg(feature = "pulsar")]
-                georepl_replicator::pulsar::source::gaps_found(gap.blocks).increment(1);
+                super::pulsar::count_gap(gap.blocks);
                 self.gaps.lock().insert(key);
             } else if it.gap.is_none() && it.cursor.error.is_none() {
                 self.gaps.lock().remove(&key);

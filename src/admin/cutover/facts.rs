@@ -8,7 +8,7 @@ use georepl_replicator::pulsar::failover::{Clients, Departure, Positions, Usage,
 use georepl_replicator::verify::Report;
 
 use crate::error::Error;
-use crate::manager::Handover;
+use crate::manager::pulsar::Handover;
 use crate::source::pulsar::ORIGIN;
 
 /// In the order in which they are collected. A step that was not reached leaves its default.

@@ -34,7 +34,8 @@ pub use self::report::{
 use self::run::Run;
 use super::Admin;
 use crate::error::{Error, ErrorKind};
-use crate::manager::{PolicySync, Remote};
+use crate::manager::Remote;
+use crate::manager::pulsar::PolicySync;
 
 /// Each comparison has its own window of entries in memory.
 const CONCURRENT_COMPARISONS: usize = 4;

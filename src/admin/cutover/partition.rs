@@ -15,7 +15,8 @@ use super::report::BlockerReason;
 use super::run::{Progress, Run, recorded_flags};
 use super::verdict::Verdict;
 use crate::error::{Error, ErrorKind};
-use crate::manager::{Handover, HandoverPlan, PolicySync, Retries};
+use crate::manager::Retries;
+use crate::manager::pulsar::{Handover, HandoverPlan, PolicySync};
 use crate::source::RunOptions;
 use crate::source::pulsar::{Notes, describe_gap};
 

@@ -8,7 +8,7 @@ use wildmatch::WildMatch;
 use super::facts::{Exclusion, Facts, RemoteTopic, Replication, Survey};
 use super::report::{Blocker, BlockerReason as Reason, PartitionEvidence, SubscriptionEvidence};
 use crate::error::ErrorKind;
-use crate::manager::{Handover, Shortfall};
+use crate::manager::pulsar::{Handover, Shortfall};
 
 /// What the operator has asked for.
 #[derive(Clone, Copy)]

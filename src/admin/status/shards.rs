@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::TopicStatus;
-use crate::manager::{Assignment, Shard};
+use crate::manager::shard::{Assignment, Shard};
 
 /// Marks them, and returns a warning for each shard. `own` has this process's anchor names.
 pub(super) fn mark_unowned(

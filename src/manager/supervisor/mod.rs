@@ -3,17 +3,10 @@
 //! Between two replicators it holds no cursor and no session. It then waits for a retry delay, for
 //! the next publish, for an operator, or for another process to release the topic.
 //!
-//! It moves only entries. A [transfer] carries everything else.
+//! It moves only entries. A transfer carries everything else.
 
-#[cfg(feature = "pulsar")]
-mod anchor_watch;
-mod attempt;
 mod evidence;
-mod options;
 mod predecessor;
-#[cfg(feature = "pulsar")]
-mod pulsar;
-mod recheck;
 mod region;
 
 use std::time::Duration;
@@ -21,12 +14,12 @@ use std::time::Duration;
 use georepl_cursor::Offset;
 use tokio::time::{Instant, sleep, timeout};
 
-use self::attempt::{Next, RESTART, wait_to_retry, with_jitter};
 use self::region::{Previous, RegionAttempt, TopicWatch};
+use super::attempt::{Next, RESTART, recheck, wait_to_retry, with_jitter};
 use super::job::Job;
+use super::pulsar;
 use super::replication::{Finish, Replication, STOP_TIMEOUT};
 use super::slots::Slot;
-use super::transfer;
 use crate::region::Hold;
 
 /// The idle timeout of a replicator that was started only for its handshake.
@@ -38,7 +31,6 @@ pub(super) struct Supervisor {
     hold: Option<Hold>,
     watch: TopicWatch,
     /// Since when failed storage has kept the topic from opening, at a Pulsar source or its remote.
-    #[cfg(feature = "pulsar")]
     unloadable_since: parking_lot::Mutex<Option<Instant>>,
 }
 
@@ -66,18 +58,17 @@ impl Supervisor {
     pub(super) fn spawn(job: Job, hold: Option<Hold>, slot: Slot) {
         let replication = job.replication.clone();
         let guard = FinishOnDrop { replication, slot: Some(slot), finish: None };
-        transfer::select(&job);
+        pulsar::select(&job);
         let mut supervisor = Box::new(Self {
             job,
             hold,
             watch: TopicWatch::default(),
-            #[cfg(feature = "pulsar")]
             unloadable_since: None.into(),
         });
         tokio::spawn(async move {
             let mut guard = guard;
             let finish = supervisor.run().await;
-            transfer::forget(&supervisor.job);
+            pulsar::forget(&supervisor.job);
             // An operation on the cursor relies on the slot.
             let _turn = timeout(STOP_TIMEOUT, supervisor.job.replication.turn()).await;
             guard.finish = Some(finish);
@@ -135,15 +126,12 @@ impl Supervisor {
         let job = &self.job;
         if let Err(collision) = job.remote.names.check(job.topic()) {
             job.fail(collision);
-            transfer::deselect(job).await;
+            pulsar::deselect(job).await;
             return Next::Retry;
         }
-        #[cfg(feature = "pulsar")]
-        if let Some(source) = job.source.pulsar() {
-            return Box::pin(pulsar::PulsarAttempt::new(job, source, &self.unloadable_since).run())
-                .await;
-        }
-        let region = job.source.region().expect("a source is Pulsar or a region");
+        let Some(region) = job.source.region() else {
+            return pulsar::attempt(job, &self.unloadable_since).await;
+        };
         Box::pin(RegionAttempt { job, region, watch: &self.watch, previous }.run()).await
     }
 
@@ -154,7 +142,7 @@ impl Supervisor {
             Next::Finish(_) | Next::Reload | Next::Restore => {}
             Next::Idle(topic, acknowledged) => tokio::select! {
                 () = topic.wait_while_quiet(*acknowledged) => {}
-                never = transfer::follow_idle(job, topic) => match never {},
+                never = pulsar::follow_idle(job, topic) => match never {},
             },
             // No topic grows that far, so this waits until the topic is closed.
             Next::Paused(topic) => topic.wait_while_quiet(Offset::new(u64::MAX)).await,

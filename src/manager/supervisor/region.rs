@@ -11,19 +11,19 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, watch};
 use tokio::time::{sleep, timeout};
 
-use super::attempt::{Next, Outcome, STOPPED, drain, in_turn, missing, run_replicator};
 use super::evidence::{Evidence, Known};
-use super::options::{compare_options, refuse_forwardable};
 use super::predecessor::{continue_removed, is_recreated, predecessor_found};
-use super::recheck;
 use crate::error::{Error, ErrorKind};
 use crate::manager::assess::{self, describe_mapping, describe_pause};
+use crate::manager::attempt::options::{compare_options, refuse_forwardable};
+use crate::manager::attempt::recheck;
+use crate::manager::attempt::{Next, Outcome, STOPPED, drain, in_turn, missing, run_replicator};
 use crate::manager::job::Job;
 use crate::manager::options::Options;
 use crate::manager::replication::{Finish, Phase, STOP_TIMEOUT};
 use crate::manager::restore::Probe;
-use crate::manager::transfer::{self, RegionTransfer};
-use crate::manager::{Cause, Retries, Start, monitor, restore, stall};
+use crate::manager::transfer::RegionTransfer;
+use crate::manager::{Cause, Retries, Start, monitor, pulsar, restore, stall};
 use crate::region::Region;
 use crate::source::RunOptions;
 use crate::source::region::restores::Restores;
@@ -146,7 +146,7 @@ impl<'a> RegionAttempt<'a> {
         let topic = embedded.ledger();
         let _turn = replication.turn().await;
         let first_end = *self.watch.first_end.get_or_init(|| topic.end());
-        let mut transfer = transfer::from_region(self.job, self.region, first_end).await?;
+        let mut transfer = pulsar::from_region(self.job, self.region, first_end).await?;
         if pause::paused_for(&topic.properties().await, remote.name()).is_some() {
             return self.stay_paused(topic).await;
         }
@@ -187,6 +187,7 @@ impl<'a> RegionAttempt<'a> {
         };
         let instance = self.region.instance().await.map_err(Error::other)?;
         let knew_loss = cursor.progress().loss.is_some();
+        let producer = pulsar::guard(self.job, cursor.clone(), producer);
         let replicator =
             run_replicator(self.job, cursor.clone(), Some((embedded, instance)), producer).await?;
         Ok(Started::Running(Running { cursor, replicator, transfer, probe, knew_loss }, evidence))

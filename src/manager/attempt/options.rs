@@ -1,0 +1,63 @@
+//! Keeps a run that has forgotten an option of the earlier ones from losing or repeating messages.
+
+use georepl_cursor::ManagedCursor;
+use georepl_replicator::filter::Scope;
+use georepl_replicator::source::LogSource;
+
+use crate::error::{Error, ErrorKind};
+use crate::manager::job::Job;
+use crate::source::region::restores::first_forwardable;
+use crate::source::{RunOptions, has_sent};
+
+/// Stores this run's options, and returns whether it must refuse the entries of other clusters.
+///
+/// A run that only drains the backlog adds to the stored options. One that follows replaces them.
+pub(crate) async fn compare_options(job: &Job, cursor: &dyn LogSource) -> Result<bool, Error> {
+    let Job { remote, options, replication, .. } = job;
+    let (topic, progress) = (replication.topic(), cursor.progress());
+    let (mut stored, there) = (RunOptions::of(&progress), remote.topic_name(topic));
+
+    let keeps_watermark = remote.producer.keeps_watermark();
+    let may_have_sent = progress.last_published.is_some() || !keeps_watermark;
+    if stored.topic.as_ref().is_some_and(|earlier| *earlier != there)
+        && may_have_sent
+        && !options.restore
+    {
+        replication.add_notice("an earlier run had another name for it at the remote; check --map");
+    }
+    let has_forgotten = stored.forwards && !options.forward;
+    if has_forgotten && !options.until_drained {
+        job.warn(&"the last run had --forward; this one skips the entries of other clusters");
+    }
+    // Under a wrong name the handshake fails, and that run must leave no trace.
+    if !(keeps_watermark && has_sent(&progress)) {
+        stored.topic = Some(there);
+    }
+    stored.was_restore = options.restore && keeps_watermark;
+    stored.forwards = options.forward || (has_forgotten && options.until_drained);
+    if job.source.region().is_none() && !(remote.subscriptions.is_empty() && options.until_drained)
+    {
+        stored.subscriptions.clone_from(&remote.subscriptions);
+    }
+    if job.source.region().is_none() {
+        let keeps = options.until_drained;
+        if stored.policies && !remote.policies && !keeps {
+            let notice = "the last run had --policies; this one and a later cutover leave them out";
+            remote.policies_notice.call_once(|| job.log_notice(&notice));
+        }
+        stored.policies = remote.policies || (keeps && stored.policies);
+        stored.permissions =
+            (remote.policies && remote.permissions) || (keeps && stored.permissions);
+    }
+    stored.store(cursor).await.map_err(|it| Error::new(ErrorKind::Unreachable, it))?;
+    Ok(has_forgotten && options.until_drained)
+}
+
+/// Fails if the backlog has an entry that the remote gets only by forwarding.
+pub(crate) async fn refuse_forwardable(job: &Job, cursor: &ManagedCursor) -> Result<(), Error> {
+    let backlog = cursor.mark_delete_offset()..cursor.ledger().end();
+    match first_forwardable(cursor, job.source.name(), job.remote.name(), backlog).await? {
+        Some(_) => Err(Error::refusal(Scope::NEEDS_FORWARD)),
+        None => Ok(()),
+    }
+}

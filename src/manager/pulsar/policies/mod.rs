@@ -1,0 +1,408 @@
+//! Carries policies, properties and grants from Pulsar or a backup, to Pulsar or a backup.
+
+mod log;
+mod release;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use georepl_replicator::pulsar::PulsarRemote;
+use georepl_replicator::pulsar::policies::{
+    COMPACTED, Live, Origin, Policies, PolicyFinding, PolicyOutcome, Resource, Rules,
+    SCHEMA_STRATEGY, Settings, TERMINATED,
+};
+use tokio::time::{Instant, sleep};
+
+use self::log::Pair;
+pub(super) use self::log::PolicyLog;
+use super::backup::{PolicyRecord, resources};
+use super::destination::Destination;
+use crate::error::{Error, ErrorKind};
+use crate::manager::Retries;
+use crate::manager::remote::Remote;
+use crate::pattern::Pattern;
+use crate::source::{Depth, ReplicationRecord, TopicSource};
+
+/// Only a pattern for a whole namespace matches a topic of this name.
+const ANY_TOPIC: &str = "\u{1}any topic\u{1}";
+const ADMISSIONS: usize = 10;
+const ADMISSION_DELAY: Duration = Duration::from_millis(200);
+
+/// A sync of some topics' policies. Each namespace and each partitioned topic is synced once.
+pub(crate) struct PolicySync<'a> {
+    source: &'a dyn TopicSource,
+    remote: Remote,
+    log: Arc<PolicyLog>,
+    writes: bool,
+    /// These get their permissions although the remote has none.
+    permitted: BTreeSet<Resource>,
+    /// The partitions that the caller has just compared.
+    equal: BTreeSet<String>,
+    /// A sync that has started since then need not be repeated.
+    since: Instant,
+}
+
+impl<'a> PolicySync<'a> {
+    /// A sync with its own findings. It only compares unless it `writes`.
+    pub(crate) fn new(source: &'a dyn TopicSource, remote: Remote, writes: bool) -> Self {
+        Self {
+            source,
+            remote,
+            log: Arc::default(),
+            writes,
+            permitted: BTreeSet::new(),
+            equal: BTreeSet::new(),
+            since: Instant::now(),
+        }
+    }
+
+    /// A replication's sync, which shares its work with the others to the remote.
+    pub(crate) fn shared(source: &'a dyn TopicSource, remote: &Remote, since: Instant) -> Self {
+        Self { log: remote.policy_log(), since, ..Self::new(source, remote.clone(), true) }
+    }
+
+    /// Includes the permissions of a topic and of its namespace.
+    pub(crate) fn permit(&mut self, topic: &str) {
+        self.permitted.extend(resources(topic).into_iter().flatten());
+    }
+
+    /// Whether a partition's own settings were read in both clusters, and do not differ.
+    pub(crate) async fn is_partition_equal(&self, topic: &str) -> bool {
+        let Ok(pairs) = self.pairs(topic) else { return false };
+        self.try_copy(&pairs[2], &Settings::new(), self.since)
+            .await
+            .is_ok_and(|found| found.is_empty())
+    }
+
+    /// Makes [`examine`](Self::examine) cover only the partition's topic and namespace.
+    pub(crate) fn skip_partition(&mut self, topic: &str) {
+        self.equal.insert(topic.into());
+    }
+
+    fn has_permissions(&self, resource: &Resource) -> bool {
+        self.remote.permissions || self.permitted.contains(resource)
+    }
+
+    pub(crate) fn findings(&self) -> Vec<PolicyFinding> {
+        self.log.all()
+    }
+
+    /// Creates the namespace and the topic. It fails if the remote refuses what retains the copies.
+    pub(super) async fn prepare(&self, topic: &str) -> Result<(), Error> {
+        let pairs = self.pairs(topic)?;
+        for pair in &pairs[..2] {
+            self.sync(pair, topic).await?;
+            let is_retention = |it: &PolicyFinding| it.setting == "retention" && is_failed(it);
+            if let Some(finding) = self.log.of(pair).into_iter().find(is_retention) {
+                return Err(failure(&finding));
+            }
+        }
+        // Most roles see the brokers' defaults only through a topic, and a looser policy must not wait.
+        let namespace = &pairs[0];
+        if self.log.of(namespace).iter().any(|it| it.outcome == PolicyOutcome::Waiting) {
+            let since = self
+                .log
+                .populated
+                .get(namespace.clone(), self.since, async |_| Instant::now())
+                .await;
+            let again = async |_| self.copy(namespace, &Settings::new()).await;
+            Box::pin(self.log.syncs.get(namespace.clone(), since, again)).await?;
+        }
+        // A partition's other settings follow its subscriptions and its entries.
+        let (here, there) = &pairs[2];
+        match self.remote.pulsar() {
+            Some(client) if self.read(here, self.since).await?.settings.contains_key(COMPACTED) => {
+                Ok(Policies::of_remote(client).keep_for_compaction(there).await?)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Syncs all that a topic or a partition has, and fails if the remote refuses any of it.
+    pub(super) async fn require(&self, topic: &str) -> Result<(), Error> {
+        let pairs = self.pairs(topic)?;
+        for pair in &pairs {
+            self.sync(pair, topic).await?;
+        }
+        let refused = pairs.iter().flat_map(|it| self.log.of(it)).find(is_failed);
+        refused.map_or(Ok(()), |it| Err(failure(&it)))
+    }
+
+    /// As [`require`](Self::require), with each failure as a finding.
+    pub(crate) async fn examine(&self, topic: &str) {
+        match self.pairs(topic) {
+            Ok(pairs) if self.equal.contains(topic) => self.examine_each(&pairs[..2], topic).await,
+            Ok(pairs) => self.examine_each(&pairs, topic).await,
+            Err(error) => {
+                self.note(&[(); 2].map(|()| Resource::Partition(topic.into())).into(), &error)
+            }
+        }
+    }
+
+    /// Examines the namespaces that a pattern selects as a whole, also those without a topic.
+    pub(crate) async fn examine_namespaces(&self, patterns: &[Pattern]) -> Result<(), Error> {
+        let namespaces = match (self.source.pulsar(), self.source.region()) {
+            (Some(source), _) => {
+                Vec::from_iter(crate::source::pulsar::namespaces(source, patterns).await?)
+            }
+            (_, Some(region)) => PolicyRecord::namespaces(region).await?,
+            _ => Vec::new(),
+        };
+        for topic in namespaces.iter().map(|it| format!("persistent://{it}/{ANY_TOPIC}")) {
+            if let Ok(pairs) = self.pairs(&topic)
+                && patterns.iter().any(|it| it.matches(&topic))
+            {
+                match self.sync(&pairs[0], &topic).await {
+                    // The pattern names a namespace that does not exist.
+                    Err(error) if error.kind() == ErrorKind::NotFound => {}
+                    synced => synced.err().iter().for_each(|it| self.note(&pairs[0], it)),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn examine_each(&self, pairs: &[Pair], topic: &str) {
+        for pair in pairs {
+            if let Err(error) = self.sync(pair, topic).await {
+                return self.note(pair, &error);
+            }
+        }
+    }
+
+    fn note(&self, pair: &Pair, error: &Error) {
+        let mut finding = PolicyFinding::new(&pair.0, "policies", PolicyOutcome::Failed);
+        finding.detail = error.to_string();
+        self.log.record(pair, self.remote.name(), vec![finding]);
+    }
+
+    fn pairs(&self, topic: &str) -> Result<Vec<Pair>, Error> {
+        Ok(resources(topic)?.into_iter().zip(resources(&self.remote.topic_name(topic))?).collect())
+    }
+
+    /// `topic` is one that the resource applies to.
+    async fn sync(&self, pair: &Pair, topic: &str) -> Result<(), Error> {
+        if let Resource::Partition(_) = pair.0 {
+            return self.copy(pair, &Settings::new()).await;
+        }
+        let sync = async |_| {
+            let mut retries = Retries::default();
+            while matches!(pair.0, Resource::Topic(_))
+                && self.writes
+                && let Err(error) = self.create(topic, pair).await
+            {
+                if !retries.follow(Some(&error)).await {
+                    return Err(error);
+                }
+            }
+            self.copy(pair, &Settings::new()).await
+        };
+        Box::pin(self.log.syncs.get(pair.clone(), self.since, sync)).await
+    }
+
+    /// The preflight leaves a transient failure to its caller.
+    async fn create(&self, topic: &str, pair @ (_, there): &Pair) -> Result<(), Error> {
+        let Some((remote, client)) = self.remote.diagnostics.as_ref().zip(self.remote.pulsar())
+        else {
+            return Ok(());
+        };
+        remote.preflight(topic).await?;
+        let missing = || {
+            Error::new(
+                ErrorKind::Unreachable,
+                format!("the remote has not created {}", there.name()),
+            )
+        };
+        client.partitions(there.name()).await?.ok_or_else(missing)?;
+        match Box::pin(self.admit_schemas(client, topic, pair)).await {
+            // The replication reports it.
+            Err(error) if error.kind() != ErrorKind::Unreachable => Ok(()),
+            admitted => admitted,
+        }
+    }
+
+    /// The source may have accepted a schema under a looser strategy than it has now. The next
+    /// [`copy`](Self::copy) gives the topic the source's strategy again.
+    async fn admit_schemas(
+        &self,
+        client: &PulsarRemote,
+        topic: &str,
+        pair: &Pair,
+    ) -> Result<(), Error> {
+        let is_operators = |it: &PolicyFinding| {
+            it.outcome == PolicyOutcome::Kept && it.setting.ends_with("CompatibilityStrategy")
+        };
+        let there = &self.remote.topic_name(topic);
+        if self.log.of(&self.pairs(topic)?[0]).iter().any(is_operators)
+            || !client.refuses_history(there).await?
+        {
+            return Ok(());
+        }
+        let loose = [(SCHEMA_STRATEGY.into(), "ALWAYS_COMPATIBLE".into())].into();
+        let found = self.try_copy(pair, &loose, Instant::now()).await?;
+        let is_set = found
+            .iter()
+            .all(|it| it.setting != SCHEMA_STRATEGY || it.outcome == PolicyOutcome::Copied);
+        // A broker learns of a topic's policy a moment later.
+        for _ in 0..ADMISSIONS {
+            if !(is_set && client.refuses_history(there).await?) {
+                break;
+            }
+            sleep(ADMISSION_DELAY).await;
+        }
+        Ok(())
+    }
+
+    /// The `released` values replace the source's, and do not wait.
+    async fn copy(&self, pair: &Pair, released: &Settings) -> Result<(), Error> {
+        let (mut retries, mut since) = (Retries::default(), self.since);
+        loop {
+            let copied = Box::pin(self.try_copy(pair, released, since)).await;
+            since = Instant::now();
+            if !retries.follow(copied.as_ref().err()).await {
+                return copied.map(|found| self.log.record(pair, self.remote.name(), found));
+            }
+        }
+    }
+
+    async fn try_copy(
+        &self,
+        pair @ (here, there): &Pair,
+        released: &Settings,
+        since: Instant,
+    ) -> Result<Vec<PolicyFinding>, Error> {
+        let context = |verb: &str, error: Error| {
+            Error::new(
+                error.kind(),
+                format!("cannot {verb} the policies of {}: {error}", here.name()),
+            )
+        };
+        let back = Some(Origin::new(self.remote.name(), there, here));
+        let (mut record, live) =
+            self.read_beside(here, back, since).await.map_err(|it| context("read", it))?;
+        record.settings.extend(released.clone());
+        let mut found = Vec::new();
+        if record.settings.contains_key(TERMINATED) && !self.is_replicated(here.name()).await? {
+            record.settings.remove(TERMINATED);
+            found.push(PolicyFinding::new(here, TERMINATED, PolicyOutcome::Waiting));
+            found[0].detail = "waits until the topic's last entry is replicated".into();
+        }
+        let rules = Rules {
+            origin: Origin::new(&record.cluster, here, there),
+            writes: self.writes,
+            permissions: self.has_permissions(here),
+            released: &Vec::from_iter(released.keys().cloned()),
+            live: live.as_ref(),
+        };
+        let copied = match self.remote.destination() {
+            Some(Destination::Pulsar(client)) => {
+                let (policies, target) = (Policies::of_remote(client), (self.remote.name(), there));
+                match self.is_guest(pair, since).await? {
+                    true => {
+                        Box::pin(compare_with_host(&policies, target, &record.settings, rules))
+                            .await
+                    }
+                    false => {
+                        policies.apply(target, &record.settings, &rules).await.map_err(Error::from)
+                    }
+                }
+            }
+            Some(Destination::Store(store)) if self.writes => {
+                let omitted = Policies::unsupported(here, &record.settings, &rules);
+                record.resource = there.clone();
+                store.store_policies(record).await.map(|()| omitted)
+            }
+            _ => Err(Error::invalid("the remote is no Pulsar cluster")),
+        };
+        found.extend(copied.map_err(|it| context("copy", it))?);
+        Ok(found)
+    }
+
+    async fn read(&self, resource: &Resource, since: Instant) -> Result<PolicyRecord, Error> {
+        Ok(self.read_beside(resource, None, since).await?.0)
+    }
+
+    /// With what a sync to `origin` needs of a running source.
+    async fn read_beside(
+        &self,
+        resource: &Resource,
+        origin: Option<Origin<'_>>,
+        since: Instant,
+    ) -> Result<(PolicyRecord, Option<Live>), Error> {
+        let missing = |why| Error::new(ErrorKind::NotFound, why);
+        let Some(source) = self.source.pulsar() else {
+            let region = self.source.region().expect("a source is Pulsar or a region");
+            let record = PolicyRecord::load(region, resource).await?;
+            return record.map(|it| (it, None)).ok_or_else(|| {
+                missing("the backup has none; only one that was made with --policies does")
+            });
+        };
+        // A backup has the grants, so that the restore can decide.
+        let permissions = self.has_permissions(resource) || self.remote.pulsar().is_none();
+        let found =
+            Policies::of_source(source).read(resource, (permissions, origin), since).await?;
+        let (settings, live) = found.ok_or_else(|| missing("it does not exist at the source"))?;
+        Ok((PolicyRecord::new(source.name(), resource.clone(), settings), live))
+    }
+
+    /// Whether a topic's own mapping leads into a namespace that gets another one's policies.
+    async fn is_guest(&self, (here, there): &Pair, since: Instant) -> Result<bool, Error> {
+        let Resource::Namespace(name) = there else { return Ok(false) };
+        let [host, ..] =
+            resources(&self.remote.names.revert(&format!("persistent://{name}/{ANY_TOPIC}")))?;
+        if host == *here {
+            return Ok(false);
+        }
+        match self.read(&host, since).await {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
+            read => read.map(|_| true),
+        }
+    }
+
+    async fn replication(&self, topic: &str) -> Result<Option<ReplicationRecord>, Error> {
+        let mut record = self.source.inspect(topic, Depth::Replications).await?;
+        Ok(record.replications.remove(self.remote.name()))
+    }
+
+    async fn is_replicated(&self, topic: &str) -> Result<bool, Error> {
+        // The anchor may not know yet that the remote has lost the copies.
+        if let Some((source, client)) = self.source.pulsar().zip(self.remote.pulsar())
+            && let Some(anchor) = source.inspect(topic).await?.anchors.get(self.remote.name())
+        {
+            client
+                .require_copies(&self.remote.topic_name(topic), (source, topic), &anchor.progress)
+                .await?;
+        }
+        Ok(self.replication(topic).await?.is_some_and(|it| {
+            it.cursor.backlog == Some(0) && it.gap.is_none() && it.loss.is_none()
+        }))
+    }
+}
+
+/// Creates the namespace, and reports the settings that a guest topic does not get there.
+async fn compare_with_host(
+    policies: &Policies,
+    target: (&str, &Resource),
+    settings: &Settings,
+    rules: Rules<'_>,
+) -> Result<Vec<PolicyFinding>, Error> {
+    policies.apply(target, &Settings::new(), &rules).await?;
+    let mut found = policies.apply(target, settings, &Rules { writes: false, ..rules }).await?;
+    for it in found.iter_mut().filter(|it| it.source.is_some() || it.remote.is_some()) {
+        it.outcome = PolicyOutcome::Kept;
+        it.detail = format!(
+            "not copied, because {} has its own source; set it on the topics that are mapped there",
+            target.1.name()
+        );
+    }
+    Ok(found)
+}
+
+fn is_failed(finding: &PolicyFinding) -> bool {
+    finding.outcome == PolicyOutcome::Failed
+}
+
+fn failure(finding: &PolicyFinding) -> Error {
+    Error::other(format!("cannot copy {finding}"))
+}
