@@ -73,23 +73,40 @@ struct Last {
     gap: Option<Gap>,
     /// The remote's unresolved loss, when the replication was paused.
     loss: Option<String>,
-    /// Why the running replicator's last subscription sync failed.
-    subscription_problem: Option<Error>,
-    /// Why the remote has rejected a schema version.
-    schema_problem: Option<Error>,
-    policy_problem: Option<Error>,
-    /// What an open transaction at a Pulsar source keeps from the running replicator.
-    transaction: Option<String>,
+
     /// For a standby, the record of an owner that has stalled. That process may not be monitored.
     stalled_owner: Option<Box<ReplicationRecord>>,
     accepted_gap: Option<String>,
-    evicted: Option<Box<Evicted>>,
-    /// A subscription that is ahead at the remote.
-    warning: Option<String>,
     notices: Vec<&'static str>,
-    repeats: Vec<String>,
+    pulsar: PulsarState,
+}
+
+/// What the module `pulsar` has found beside the replicator.
+#[derive(Default)]
+pub(super) struct PulsarState {
+    /// Why the running replicator's last subscription sync failed.
+    pub(super) subscription_problem: Option<Error>,
+    /// Why the remote has rejected a schema version.
+    pub(super) schema_problem: Option<Error>,
+    pub(super) policy_problem: Option<Error>,
+    /// What an open transaction at a Pulsar source keeps from the running replicator.
+    pub(super) transaction: Option<String>,
+    pub(super) evicted: Option<Box<Evicted>>,
+    /// A subscription that is ahead at the remote.
+    pub(super) warning: Option<String>,
+    pub(super) repeats: Vec<String>,
     /// When it found that the remote keeps a backlog only for some time.
-    expiry_checked: Option<std::time::Instant>,
+    pub(super) expiry_checked: Option<std::time::Instant>,
+}
+
+impl PulsarState {
+    fn sync_problems(&self) -> impl Iterator<Item = &Error> {
+        self.subscription_problem.iter().chain(&self.schema_problem).chain(&self.policy_problem)
+    }
+
+    fn has_problem(&self) -> bool {
+        self.transaction.is_some() || self.evicted.is_some() || self.sync_problems().count() > 0
+    }
 }
 
 /// Entries that only the running replicator still has.
@@ -254,13 +271,8 @@ impl Replication {
             let Some(metrics) = &state.metrics else { return };
             // A running replicator reports to the metrics itself, but knows of no gap and no subscription.
             let is_running = matches!(state.phase, Phase::Running(..));
-            let Last { gap, subscription_problem, schema_problem, evicted, .. } = &state.last;
-            let has_problem = gap.is_some()
-                || state.last.transaction.is_some()
-                || evicted.is_some()
-                || subscription_problem.is_some()
-                || schema_problem.is_some()
-                || state.last.policy_problem.is_some();
+            let Last { gap, pulsar, .. } = &state.last;
+            let has_problem = gap.is_some() || pulsar.has_problem();
             let found = (is_running && has_problem).then(|| state.assess(self.link()));
             metrics.set_trouble(found.map(|Assessment { state, reason, .. }| {
                 let gap = gap.as_ref().map(|_| Reason::Gap);
@@ -354,10 +366,9 @@ impl Replication {
         self.change(|state| {
             state.take_totals(self.topic());
             state.enter(next);
-            let Last { subscription_problem, schema_problem, transaction, warning, .. } =
-                &mut state.last;
-            (*subscription_problem, *schema_problem, *transaction, *warning) = Default::default();
-            state.last.policy_problem = None;
+            let PulsarState { evicted, repeats, expiry_checked, .. } =
+                std::mem::take(&mut state.last.pulsar);
+            state.last.pulsar = PulsarState { evicted, repeats, expiry_checked, ..<_>::default() };
             (state.last.why, state.last.backlog) = (describe(why), Some(why.why.backlog));
         });
         self.report_losses();
@@ -382,8 +393,16 @@ impl Replication {
         });
     }
 
-    pub(super) fn set_evicted(&self, evicted: Option<Evicted>) {
-        self.change(|state| state.last.evicted = evicted.map(Box::new));
+    /// A healthy sync calls it in each round, so only a problem updates the gauges.
+    pub(super) fn update_pulsar(&self, update: impl FnOnce(&mut PulsarState)) {
+        let is_changed = self.0.state.send_if_modified(|State { last, .. }| {
+            let had_problem = last.pulsar.has_problem();
+            update(&mut last.pulsar);
+            had_problem || last.pulsar.has_problem()
+        });
+        if is_changed {
+            self.change(|_| {});
+        }
     }
 
     pub(super) fn set_gap(&self, gap: Option<Gap>) {
@@ -393,38 +412,13 @@ impl Replication {
     }
 
     pub(super) fn evicted(&self) -> Option<Box<Evicted>> {
-        self.0.state.borrow().last.evicted.clone()
+        self.0.state.borrow().last.pulsar.evicted.clone()
     }
 
     /// Whether it has entries that the source has deleted. After the finish they are lost.
     #[doc(hidden)]
     pub fn has_evicted_entries(&self) -> bool {
         self.evicted().is_some()
-    }
-
-    pub(super) fn set_synced(&self, problem: Option<Error>, warning: Option<String>) {
-        let is_same = |it: &Last| it.subscription_problem.is_none() && it.warning == warning;
-        if problem.is_some() || !is_same(&self.0.state.borrow().last) {
-            self.change(|state| {
-                (state.last.subscription_problem, state.last.warning) = (problem, warning)
-            });
-        }
-    }
-
-    pub(super) fn set_policy_problem(&self, problem: Option<Error>) {
-        if problem.is_some() || self.0.state.borrow().last.policy_problem.is_some() {
-            self.change(|state| state.last.policy_problem = problem);
-        }
-    }
-
-    pub(super) fn set_schema_problem(&self, problem: Option<Error>) {
-        if problem.is_some() || self.0.state.borrow().last.schema_problem.is_some() {
-            self.change(|state| state.last.schema_problem = problem);
-        }
-    }
-
-    pub(super) fn set_open_transaction(&self, cause: Option<String>) {
-        self.change(|state| state.last.transaction = cause);
     }
 
     /// Takes what the source has stored. Only a standby knows less than that. Returns whether the
@@ -449,8 +443,8 @@ impl Replication {
     }
 
     pub(super) fn warnings(&self) -> Vec<String> {
-        let Last { warning, accepted_gap, .. } = &self.0.state.borrow().last;
-        warning.iter().chain(accepted_gap).cloned().collect()
+        let Last { pulsar, accepted_gap, .. } = &self.0.state.borrow().last;
+        pulsar.warning.iter().chain(accepted_gap).cloned().collect()
     }
 
     /// What a replication that has succeeded has left out by design.
@@ -462,11 +456,7 @@ impl Replication {
     /// What the subscriptions of a restore may get again.
     #[doc(hidden)]
     pub fn repeats(&self) -> Vec<String> {
-        self.0.state.borrow().last.repeats.clone()
-    }
-
-    pub(super) fn set_repeats(&self, repeats: Vec<String>) {
-        self.0.state.send_modify(|state| state.last.repeats = repeats);
+        self.0.state.borrow().last.pulsar.repeats.clone()
     }
 
     pub(super) fn add_notice(&self, notice: &'static str) {
@@ -479,11 +469,7 @@ impl Replication {
     /// The time since it has checked a backlog that a policy of the remote expires.
     #[doc(hidden)]
     pub fn since_expiry_check(&self) -> Option<Duration> {
-        self.0.state.borrow().last.expiry_checked.map(|it| it.elapsed())
-    }
-
-    pub(super) fn note_expiry(&self) {
-        self.0.state.send_modify(|it| it.last.expiry_checked = Some(std::time::Instant::now()));
+        self.0.state.borrow().last.pulsar.expiry_checked.map(|it| it.elapsed())
     }
 
     pub(super) fn set_loss(&self, loss: Option<String>) {

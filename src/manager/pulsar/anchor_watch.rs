@@ -33,10 +33,11 @@ impl AnchorWatch<'_> {
         let gap = cursor.gap().map(|gap| describe_gap(gap, link));
         self.job.replication.set_anchor(gap, cursor.backlog());
         let evicted = Some(cursor.evicted()).filter(|it| *it > 0);
-        self.job.replication.set_evicted(evicted.map(|entries| Evicted {
+        let evicted = evicted.map(|entries| Evicted {
             description: describe_evicted(entries),
             settings: (self.job.remote.clone(), self.job.options),
-        }));
+        });
+        self.job.replication.update_pulsar(|it| it.evicted = evicted.map(Box::new));
         self.job.replication.report_dropped(Cause::Filter, cursor.take_withheld());
     }
 
@@ -113,7 +114,7 @@ impl AnchorWatch<'_> {
             let stall = Notes::of(cursor).await.stall().and_then(|stall| stall.reason);
             let is_recorded = stall.as_deref() == Some(TRANSACTION_OPEN);
             let Some(entry) = hidden else {
-                job.replication.set_open_transaction(None);
+                job.replication.update_pulsar(|it| it.transaction = None);
                 if is_recorded {
                     clear_stall(cursor).await;
                 }
@@ -128,7 +129,7 @@ impl AnchorWatch<'_> {
                 record_stall(cursor, TRANSACTION_OPEN, &cause).await;
                 return cause;
             }
-            job.replication.set_open_transaction(Some(cause.clone()));
+            job.replication.update_pulsar(|it| it.transaction = Some(cause.clone()));
             if stall.is_none() || (is_new && is_recorded) {
                 record_stall(cursor, TRANSACTION_OPEN, &cause).await;
             }

@@ -55,14 +55,14 @@ impl State {
         let loss = self.last.loss.clone().filter(|_| {
             matches!(self.phase, Phase::Paused(..) | Phase::Waiting(Reason::Paused, _))
         });
-        let Last { gap, subscription_problem, schema_problem, evicted, .. } = &self.last;
+        let Last { gap, pulsar, .. } = &self.last;
         let loss = loss.or_else(|| {
-            let evicted = evicted.as_ref().filter(|_| matches!(self.phase, Phase::Running(..)));
+            let evicted =
+                pulsar.evicted.as_ref().filter(|_| matches!(self.phase, Phase::Running(..)));
             evicted.map(|it| it.description.clone())
         });
-        let problems =
-            subscription_problem.iter().chain(schema_problem).chain(&self.last.policy_problem);
-        let (gap, sync_problems) = (gap.clone(), problems.cloned().collect());
+
+        let (gap, sync_problems) = (gap.clone(), pulsar.sync_problems().cloned().collect());
         let record = ReplicationRecord { cursor, stop, loss, gap, sync_problems, ..<_>::default() };
         let subject = Subject { topic, remote, address: None, has_rules: false };
         assess(
@@ -78,7 +78,7 @@ impl State {
             _ if self.finish.is_some() => return None,
             Phase::Stopped => return None,
             Phase::Running(replicator, _) => {
-                match (replicator.diagnose(), &self.last.transaction) {
+                match (replicator.diagnose(), &self.last.pulsar.transaction) {
                     (it, Some(cause)) if it.state() == ReplicationState::Replicating => {
                         (Reason::recorded("transaction-open"), cause.clone())
                     }

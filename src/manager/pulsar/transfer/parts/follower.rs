@@ -103,7 +103,10 @@ impl<'a> Follower<'a> {
                 }
                 ahead = found;
             }
-            self.job.replication.set_synced(failure.clone(), ahead.clone());
+            self.job.replication.update_pulsar(|it| {
+                it.subscription_problem = failure.clone();
+                it.warning = ahead.clone();
+            });
             logged = failure;
             polls = (polls + 1) % POLLS_PER_CHECK;
             if polls == 0 {

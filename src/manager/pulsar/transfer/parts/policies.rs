@@ -43,7 +43,7 @@ pub(super) async fn follow(job: &Job, source: &PulsarSource, cursor: &PulsarCurs
             job.warn(error);
         }
         let stored = Notes::of(cursor).await.policy_problem.map(Error::other);
-        job.replication.set_policy_problem(stored.or_else(|| failure.clone()));
+        job.replication.update_pulsar(|it| it.policy_problem = stored.or_else(|| failure.clone()));
         (since, logged) = (Instant::now(), failure);
         is_due = job.remote.policies && !job.options.until_drained;
         sleep(source.survey_interval() * SURVEYS_PER_SYNC).await;

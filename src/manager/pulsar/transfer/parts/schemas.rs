@@ -68,7 +68,7 @@ impl<'a> Schemas<'a> {
 
     async fn report(&self, cursor: &PulsarCursor, failure: Option<Error>) {
         let stored = Notes::of(cursor).await.schema_problem.map(Error::other);
-        self.job.replication.set_schema_problem(stored.or(failure));
+        self.job.replication.update_pulsar(|it| it.schema_problem = stored.or(failure));
     }
 
     async fn wait_until_caught_up(&self, source: &PulsarSource, cursor: &PulsarCursor) {

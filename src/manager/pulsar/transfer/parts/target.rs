@@ -42,7 +42,8 @@ pub(crate) async fn check_kept(
             Doomed::Risk(notice) => job.replication.add_notice(notice),
             Doomed::Expiry(notice) => {
                 job.replication.add_notice(notice);
-                job.replication.note_expiry();
+                job.replication
+                    .update_pulsar(|it| it.expiry_checked = Some(std::time::Instant::now()));
             }
             // That is the normal state of a long replication.
             Doomed::History(_) => {}

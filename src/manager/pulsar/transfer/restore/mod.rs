@@ -181,7 +181,7 @@ impl<'a> Restore<'a> {
         if let Some(mut subscriptions) = self.subscriptions(stored) {
             names.extend(subscriptions.names().cloned());
             let has_unplaced = subscriptions.advance(cursor).await?;
-            self.job.replication.set_repeats(subscriptions.repeats());
+            self.job.replication.update_pulsar(|it| it.repeats = subscriptions.repeats());
             if has_unplaced {
                 self.job.replication.add_notice(UNPLACED);
             }
