@@ -23,6 +23,23 @@ pub(crate) enum Cause {
     UnreadableNamesake,
     /// A backup has refused the run, and is as whole as before.
     BackupRefused,
+    Store(StoreFailure),
+}
+
+/// The failures of a backup that its writer reacts to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(not(feature = "pulsar"), expect(dead_code))]
+pub(crate) enum StoreFailure {
+    /// The backup has the topic's messages by another path.
+    Repeats,
+    /// Another topic of the cluster has this name in the backup.
+    NameTaken,
+    /// The region is a copy of another backup of the cluster.
+    SecondBackup,
+    /// A subscription needs entries that the backup has deleted.
+    Trimmed,
+    /// The region's owner is too old to record runs.
+    NoRunRecords,
 }
 
 /// The class of an [`Error`].

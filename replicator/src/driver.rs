@@ -131,6 +131,8 @@ struct Shared {
     state: watch::Sender<State>,
     /// A turn has ended, so that what was acknowledged in it can be seen.
     turned: Notify,
+    /// The last handshake has failed, because the source's entry at the remote's watermark is unreadable.
+    is_watermark_unreadable: Mutex<bool>,
 }
 
 enum Event {

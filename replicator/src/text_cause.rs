@@ -1,7 +1,16 @@
 //! The causes that reach their reader as text, because a released type or protocol has no code for them.
 //!
 //! A message includes the cause's wording. Other releases exchange some of these messages, so the
-//! wording must not change.
+//! wording must not change. Add no cause that a type of ours could carry.
+//!
+//! | Cause | What has only text |
+//! |---|---|
+//! | `WrongName` | `CursorError::Refused` |
+//! | `SourceUnavailable` | `SchemaError` |
+//! | `NoRemoteTopic` | `CopyReader::differences` |
+//! | `TopicNotEmpty`, `BeingRestored` and both quotas | The refusals of a `RemoteProducer`, and the peer protocol |
+//!
+//! georepl does not search for the other three. Released programs may.
 
 use std::fmt;
 

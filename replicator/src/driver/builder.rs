@@ -160,6 +160,7 @@ impl ReplicatorBuilder {
             region: self.region.map(|region| RegionTopic { ttl: self.flow.ttl, ..region }),
             routing: Arc::new(Routing::new(config.remote_cluster.clone())),
             rates: Mutex::new(Rates::default()),
+            is_watermark_unreadable: Mutex::new(false),
             metrics,
             clock: Clock::new(),
             machine: Mutex::new(machine),

@@ -139,14 +139,14 @@ impl Drop for Unanswered<'_> {
     }
 }
 
-pub(super) const WATERMARK_UNREADABLE: &str =
-    "cannot read the source entry at the remote's watermark";
-
 /// Opens a session, and compares what the remote holds with the source's own log.
 async fn opened(shared: &Arc<Shared>, remote: &dyn RemoteProducer, opening: Opening) -> Event {
     let (id, incarnation) = (opening.session, opening.incarnation);
     let sink: Arc<dyn EventSink> = shared.clone();
-    let failed = |error| Event::Input(Input::OpenFailed { session: id, error });
+    let failed = |error| {
+        *shared.is_watermark_unreadable.lock() = false;
+        Event::Input(Input::OpenFailed { session: id, error })
+    };
     if shared.has_new_log() {
         return Event::Input(Input::Failed(super::NEW_LOG.into()));
     }
@@ -195,14 +195,19 @@ async fn opened(shared: &Arc<Shared>, remote: &dyn RemoteProducer, opening: Open
                         held = held.or_confirmed(shared.machine.lock().progress());
                     }
                     note(shared, |progress| held.note(progress)).await;
+                    *shared.is_watermark_unreadable.lock() = false;
                     Event::Opened { id, held, theirs, session }
                 }
                 // Not the remote's failure, and nothing that time would mend.
                 Err(SourceError::Closed(_)) => Event::Input(Input::CursorClosed),
                 Err(error) => {
                     let at = watermark.map_or_else(String::new, |it| format!(" {}", it.position));
-                    let message = format!("{WATERMARK_UNREADABLE}{at}: {error}");
-                    failed(OpenError::Unreachable(message.into()))
+                    let message = format!(
+                        "cannot read the source entry at the remote's watermark{at}: {error}"
+                    );
+                    let event = failed(OpenError::Unreachable(message.into()));
+                    *shared.is_watermark_unreadable.lock() = true;
+                    event
                 }
             }
         }

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use super::link::WATERMARK_UNREADABLE;
 use super::{Replicator, Shared, Task};
 use crate::machine::Machine;
 use crate::metrics::{Backlog, Observed, Status};
@@ -58,7 +57,7 @@ impl Shared {
         }
         diagnosis.lacks_bookies = self.region.as_ref().is_some_and(|it| it.lacks_bookies)
             && match &diagnosis.why.reason {
-                Reason::Connecting { last: Some(last), .. } => last.contains(WATERMARK_UNREADABLE),
+                Reason::Connecting { last: Some(_), .. } => *self.is_watermark_unreadable.lock(),
                 reason => matches!(reason, Reason::ReadFailed { .. }),
             };
         diagnosis

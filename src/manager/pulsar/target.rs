@@ -9,9 +9,7 @@ use georepl_replicator::pulsar::source::Checked;
 use georepl_replicator::pulsar::{
     Grade, Needs, PulsarError, PulsarRemote, PulsarSource, Remedy, partition_of,
 };
-use georepl_replicator::{
-    OpenError, OpenedSession, Opening, RemoteProducer, SessionEvents, TextCause,
-};
+use georepl_replicator::{OpenError, OpenedSession, Opening, RemoteProducer, SessionEvents};
 
 use super::backup::{SubscriptionPositions, partition_count};
 use super::destination::Destination;
@@ -233,9 +231,6 @@ impl PulsarTarget {
             }
             for finding in &mut findings {
                 finding.topic = finding.topic.as_deref().map(|it| self.names.revert(it));
-                if TextCause::NotLoggedIn.is_in(&finding.detail) {
-                    finding.grade = Grade::Failed;
-                }
             }
             findings
         })

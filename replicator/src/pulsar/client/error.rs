@@ -113,10 +113,6 @@ impl PulsarError {
         matches!(self, Self::Server { message, .. } if phrase.is_in(message))
     }
 
-    pub(crate) fn has_cause(&self, cause: TextCause) -> bool {
-        matches!(self, Self::Unfit(message) if cause.is_in(message))
-    }
-
     /// A broker has the same code for a subscription that is in use.
     pub(crate) fn is_consumer_limit(&self) -> bool {
         self.is(ServerError::ConsumerBusy) && self.says(Phrase::ConsumerLimit)

@@ -26,6 +26,8 @@ pub(crate) struct Subscriber<'a> {
     is_prefix_final: bool,
     types: &'static [i32],
     pub(crate) read_compacted: bool,
+    /// The broker has refused a reader of the compacted history, and would refuse any other.
+    pub(crate) is_history_unreadable: bool,
     /// The name of the latest subscription.
     pub(crate) name: String,
 }
@@ -50,6 +52,7 @@ impl<'a> Subscriber<'a> {
             is_prefix_final,
             types,
             read_compacted: false,
+            is_history_unreadable: false,
             name: String::new(),
         })
     }
@@ -86,6 +89,7 @@ impl<'a> Subscriber<'a> {
                 return match seat.positions().await?.0.is_entry() {
                     false => Ok(seat),
                     true if self.read_compacted => {
+                        self.is_history_unreadable = true;
                         Err(PulsarError::Unfit(TextCause::UnreadableHistory.to_string()))
                     }
                     true => result,

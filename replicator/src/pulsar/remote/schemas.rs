@@ -22,6 +22,10 @@ impl PulsarRemote {
     /// Registers the source's schemas that the topic lacks, whether or not a message uses them.
     #[doc(hidden)]
     pub async fn copy_schemas(&self, topic: &str) -> Result<(), PulsarError> {
+        self.register_missing(topic).await.map_err(|it| it.error)
+    }
+
+    async fn register_missing(&self, topic: &str) -> Result<(), RegisterError> {
         let Some(last) = source_version(&self.cluster.config, topic).await? else { return Ok(()) };
         let producer = format!("{}.georepl", self.cluster.options.replicator_prefix);
         let broker = self.broker(topic).await?;
@@ -42,9 +46,9 @@ impl PulsarRemote {
         else {
             return Ok(false);
         };
-        match self.copy_schemas(topic).await {
-            Err(error) if error.has_cause(TextCause::IncompatibleSchema) => {}
-            copied => return copied.map(|()| false),
+        match self.register_missing(topic).await {
+            Err(RegisterError { is_incompatible: true, .. }) => {}
+            copied => return copied.map(|()| false).map_err(|it| it.error),
         }
         let theirs = schema_at(&*self.broker(topic).await?, topic, None).await?;
         let history = source.history(topic, last).await.map_err(PulsarError::of_schemas)?;
@@ -153,13 +157,13 @@ pub(crate) async fn prepare(
         let earlier = missing(broker, topic, number).await?.into_iter().filter(|it| it.0 < number);
         for (_, schema) in earlier {
             // The message needs only its own schema.
-            match register(broker, (topic, producer), schema).await {
+            match register(broker, (topic, producer), schema).await.map_err(|it| it.error) {
                 Ok(_) | Err(PulsarError::Unfit(_)) => {}
                 Err(error) => return Err(error),
             }
         }
     }
-    register(broker, (topic, producer), schema).await.map(Some)
+    register(broker, (topic, producer), schema).await.map(Some).map_err(|it| it.error)
 }
 
 /// The source's versions up to `last` that follow the newest one that the remote has. An older one
@@ -243,12 +247,24 @@ pub(crate) fn is_same(a: &Schema, b: &Schema) -> bool {
     a.kind == b.kind && (a.data == b.data || json(a).is_some_and(|a| Some(a) == json(b)))
 }
 
+struct RegisterError {
+    error: PulsarError,
+    /// The remote's compatibility strategy refuses the schema.
+    is_incompatible: bool,
+}
+
+impl From<PulsarError> for RegisterError {
+    fn from(error: PulsarError) -> Self {
+        Self { error, is_incompatible: false }
+    }
+}
+
 /// By the producer's name, Pulsar 5 lets a replicator register schemas where applications may not.
 async fn register(
     broker: &Connection,
     (topic, producer): (&str, &str),
     schema: Schema,
-) -> Result<Bytes, PulsarError> {
+) -> Result<Bytes, RegisterError> {
     let request = |request_id| {
         let request = wire::GetOrCreateSchema { request_id, topic: topic.into(), schema };
         Packets::get_or_create_schema(&request, producer)
@@ -260,17 +276,18 @@ async fn register(
         Err(error) if error.says(Phrase::InvalidSchema) => Err(PulsarError::Unfit(format!(
             "the remote's release cannot parse its schema: {error}; leave the topic out, or use a \
              remote on an earlier release"
-        ))),
+        ))
+        .into()),
         Err(error) if error.remedy() == Remedy::RetryEntry => {
-            let remedy = match error.says(Phrase::AutoUpdateDisabled) {
-                true => "set the remote's isAllowAutoUpdateSchema to true",
-                false => TextCause::IncompatibleSchema.wording(),
+            let is_incompatible = !error.says(Phrase::AutoUpdateDisabled);
+            let remedy = match is_incompatible {
+                true => TextCause::IncompatibleSchema.wording(),
+                false => "set the remote's isAllowAutoUpdateSchema to true",
             };
-            Err(PulsarError::Unfit(format!(
-                "the remote rejected its schema: {error}; {remedy} for the copy"
-            )))
+            let message = format!("the remote rejected its schema: {error}; {remedy} for the copy");
+            Err(RegisterError { error: PulsarError::Unfit(message), is_incompatible })
         }
-        Err(error) => Err(error),
+        Err(error) => Err(error.into()),
     }
 }
 

@@ -376,7 +376,8 @@ impl PulsarSource {
             return Ok(scan(self.reader(topic, after).await?));
         }
         let is_history = move |it: &Item<Stored>| matches!(it, Item::Entry((at, _)) if Place::before(*at) < start);
-        let history = self.history_reader(topic, place).await?.into_scan();
+        let unreadable = || PulsarError::Unfit(TextCause::UnreadableHistory.to_string());
+        let history = self.history_reader(topic, place).await?.ok_or_else(unreadable)?.into_scan();
         let history = history
             .map_ok(move |batch| Vec::from_iter(batch.into_iter().filter(is_history)))
             .try_take_while(|batch| std::future::ready(Ok(!batch.is_empty())));
@@ -425,9 +426,8 @@ impl PulsarSource {
         if !is_compacted || end <= range.start {
             return Ok(0);
         }
-        let mut reader = match self.history_reader(topic, range.start).await {
-            Err(error) if error.has_cause(TextCause::UnreadableHistory) => return Ok(compacted),
-            reader => reader?,
+        let Some(mut reader) = self.history_reader(topic, range.start).await? else {
+            return Ok(compacted);
         };
         let mut count = 0;
         loop {
@@ -439,11 +439,19 @@ impl PulsarSource {
         }
     }
 
-    async fn history_reader(&self, topic: &str, from: Place) -> Result<Reader, PulsarError> {
+    /// `None` if the broker lets no client read the compacted history.
+    async fn history_reader(
+        &self,
+        topic: &str,
+        from: Place,
+    ) -> Result<Option<Reader>, PulsarError> {
         let connection = self.connection(topic).await?;
         let mut subscriber = Subscriber::new(&self.cluster, &connection, topic).await?;
         subscriber.read_compacted = true;
-        Reader::open(&mut subscriber, id_or_earliest(from)).await
+        match Reader::open(&mut subscriber, id_or_earliest(from)).await {
+            Err(_) if subscriber.is_history_unreadable => Ok(None),
+            reader => reader.map(Some),
+        }
     }
 
     async fn reader(&self, topic: &str, after: MessageId) -> Result<Reader, PulsarError> {

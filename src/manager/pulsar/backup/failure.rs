@@ -1,25 +1,11 @@
-//! The failures of a backup that its writer reacts to.
+//! The wording of a backup's failures.
 //!
 //! They cross the control socket and an embedder's store as text, also from older releases. The
 //! message contains the failure's wording, so that wording must not change.
 
 use std::fmt;
 
-use crate::error::{Cause, Error};
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum StoreFailure {
-    /// The backup has the topic's messages by another path.
-    Repeats,
-    /// Another topic of the cluster has this name in the backup.
-    NameTaken,
-    /// The region is a copy of another backup of the cluster.
-    SecondBackup,
-    /// A subscription needs entries that the backup has deleted.
-    Trimmed,
-    /// The region's owner is too old to record runs.
-    NoRunRecords,
-}
+use crate::error::{Cause, Error, StoreFailure};
 
 impl StoreFailure {
     const ALL: [Self; 5] =
@@ -47,7 +33,14 @@ impl StoreFailure {
         }
     }
 
+    pub(crate) fn error(self, message: String) -> Error {
+        Error::other(message).with_cause(Cause::Store(self))
+    }
+
     pub(crate) fn of(error: &Error) -> Option<Self> {
+        if let Some(Cause::Store(failure)) = error.known_cause() {
+            return Some(failure);
+        }
         let message = error.to_string();
         Self::ALL.into_iter().find(|failure| message.contains(failure.wording()))
     }
@@ -80,6 +73,7 @@ mod tests {
         {
             let received = Error::other(format!("region backup: {failure}."));
             assert_eq!(StoreFailure::of(&received), Some(failure));
+            assert_eq!(StoreFailure::of(&failure.error("reworded".into())), Some(failure));
             assert_eq!(StoreFailure::refusal(&received).is_some(), is_refusal, "{failure:?}");
         }
         assert_eq!(StoreFailure::of(&Error::other("the disk is full")), None);

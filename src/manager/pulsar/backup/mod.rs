@@ -11,7 +11,6 @@ mod selection;
 mod store;
 
 pub(super) use self::completeness::LastRun;
-pub(super) use self::failure::StoreFailure;
 pub use self::policy_record::PolicyRecord;
 pub(super) use self::policy_record::resources;
 pub(crate) use self::positions::Records;

@@ -3,9 +3,9 @@
 use georepl_cursor::{ManagedLedger, Place};
 use georepl_storage::LedgerId;
 
-use super::failure::StoreFailure::Trimmed;
 use super::positions::{SubscriptionPositions, origin};
 use crate::error::Error;
+use crate::error::StoreFailure::Trimmed;
 
 pub(crate) const LACKS_KEYS: &str = "the source's topic is compacted, and the backup's retention \
     has deleted entries that may hold a key's latest value; back it up without a retention";
@@ -29,7 +29,7 @@ pub(crate) async fn check(
     stored: &[SubscriptionPositions],
 ) -> Result<(), Error> {
     match starts(backup, stored).await? {
-        Some(starts) if starts.is_empty() => Err(Error::other(format!(
+        Some(starts) if starts.is_empty() => Err(Trimmed.error(format!(
             "{Trimmed} entries, and the backup does not show whether its subscriptions had consumed \
              them; they have the later ones"
         ))),
@@ -70,7 +70,7 @@ async fn starts<'a>(
 
 fn require_consumed((stored, start): (&SubscriptionPositions, Place)) -> Result<(), Error> {
     match stored.subscriptions.iter().find(|it| it.1.through < Some(start)) {
-        Some((name, _)) => Err(Error::other(format!(
+        Some((name, _)) => Err(Trimmed.error(format!(
             "{Trimmed} the entries up to {start} of {}, and the subscription {name} had not consumed \
              them all; it has the later ones, so consume the earlier ones at the source, or make a new backup \
              with a longer retention",

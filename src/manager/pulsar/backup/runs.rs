@@ -12,8 +12,8 @@ use georepl_storage::{Expected, MetadataError};
 use serde::{Deserialize, Serialize};
 
 use super::completeness::LastRun;
-use super::failure::StoreFailure::{NoRunRecords, SecondBackup};
 use crate::error::Error;
+use crate::error::StoreFailure::{NoRunRecords, SecondBackup};
 use crate::region::Region;
 use crate::source::pulsar::place_of;
 
@@ -153,7 +153,7 @@ impl RunUpdate {
                     let cause = format!(
                         "{topic} is a copy of an earlier backup named {cluster}, {SecondBackup}"
                     );
-                    return Err(Error::other(cause));
+                    return Err(SecondBackup.error(cause));
                 }
             }
             if let Step::Relayed(runs) = step {

@@ -6,12 +6,12 @@ use georepl_replicator::pulsar::Schema;
 use georepl_storage::Expected;
 use serde::{Deserialize, Serialize};
 
-use super::failure::StoreFailure::{NameTaken, Repeats};
 use super::policy_record::PolicyRecord;
 use super::positions::{Records, SubscriptionPositions, folder, unreadable};
 use super::runs::{RunUpdate, Step};
 use super::{overlap, retention};
 use crate::error::Error;
+use crate::error::StoreFailure::{NameTaken, Repeats};
 use crate::region::Region;
 
 /// `replicate` prints the warnings of this log target, also without `--follow`.
@@ -28,7 +28,7 @@ async fn require_own(
     let names = positions.chain(runs.iter().map(|it| (&it.cluster, it.source_topic())));
     match names.filter(|it| it.0 == cluster).filter_map(|it| it.1).find(|it| *it != source_topic) {
         Some(other) => {
-            Err(Error::other(format!("{topic} gets the copies of {other}, {NameTaken}")))
+            Err(NameTaken.error(format!("{topic} gets the copies of {other}, {NameTaken}")))
         }
         None => Ok(()),
     }
@@ -107,13 +107,13 @@ impl SubscriptionStore for Region {
         }
         if let Some(upcoming) = positions.upcoming.take() {
             if before.as_ref().is_some_and(|it| it.entries > Some(0)) {
-                return Err(Error::other(format!("this is a copy of a backup, and {Repeats}")));
+                return Err(Repeats.error(format!("this is a copy of a backup, and {Repeats}")));
             }
             if !upcoming.is_empty()
                 && let Some(backup) = self.inspect(topic).await?
                 && overlap::has_any(&backup, &positions.cluster, &upcoming).await?
             {
-                return Err(Error::other(format!(
+                return Err(Repeats.error(format!(
                     "the backup has this topic from another cluster or from before a restore, and {Repeats}"
                 )));
             }

@@ -132,7 +132,11 @@ fn hidden_default(policy: &str, setting: &str) -> Outcome {
 }
 
 pub(super) fn unknown(error: AdminError) -> Outcome {
-    warning(format!("cannot read the policy: {error}"))
+    let grade = match &error {
+        AdminError::Rejected(rejection) if rejection.is_failed_login() => Grade::Failed,
+        _ => Grade::Warning,
+    };
+    (grade, format!("cannot read the policy: {error}"))
 }
 
 pub(super) fn ok(detail: impl Into<String>) -> Outcome {

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use crate::error::Error;
+use crate::error::{Error, StoreFailure};
 use crate::manager::job::Job;
-use crate::manager::pulsar::backup::{Records, RunUpdate, Step, StoreFailure, SubscriptionStore};
+use crate::manager::pulsar::backup::{Records, RunUpdate, Step, SubscriptionStore};
 use crate::manager::pulsar::destination::Destination;
 
 #[derive(Clone, Copy)]

@@ -9,10 +9,10 @@ use georepl_replicator::pulsar::failover::{Positions, Synced};
 use georepl_replicator::pulsar::{PulsarCursor, PulsarSource, partition_of};
 use georepl_replicator::source::LogSource;
 
-use crate::error::{Error, ErrorKind};
+use crate::error::{Error, ErrorKind, StoreFailure};
 use crate::manager::job::Job;
 use crate::manager::pulsar::backup::overlap::{SAMPLE, Upcoming};
-use crate::manager::pulsar::backup::{StoreFailure, SubscriptionPositions, SubscriptionStore};
+use crate::manager::pulsar::backup::{SubscriptionPositions, SubscriptionStore};
 use crate::manager::pulsar::transfer::parts::follower::{Results, Round, Sink};
 use crate::source::pulsar::{Anchor, ORIGIN, UNREAD, pair_of};
 use crate::source::select;
