@@ -3,6 +3,8 @@
 use georepl_replicator::{ConfigError, LimitsError, PublishError};
 use georepl_storage::Advice;
 
+use crate::finding::Finding;
+
 /// Why an operation failed. The message names the cause and, where there is one, the remedy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
@@ -11,6 +13,8 @@ pub struct Error {
     message: String,
     is_permanent: bool,
     cause: Option<Cause>,
+    /// Reports show it instead of the message, which has no command.
+    finding: Option<Box<Finding>>,
 }
 
 /// The failures that georepl itself reacts to.
@@ -72,7 +76,7 @@ impl ErrorKind {
 impl Error {
     /// An error of the given kind.
     pub fn new(kind: ErrorKind, message: impl ToString) -> Self {
-        Self { kind, message: message.to_string(), is_permanent: false, cause: None }
+        Self { kind, message: message.to_string(), is_permanent: false, cause: None, finding: None }
     }
 
     /// An error of kind [`ErrorKind::InvalidInput`].
@@ -103,6 +107,19 @@ impl Error {
 
     pub(crate) fn with_cause(self, cause: impl Into<Option<Cause>>) -> Self {
         Self { cause: cause.into(), ..self }
+    }
+
+    /// A [`refusal`](Self::refusal) whose remedy is a command.
+    pub(crate) fn found(finding: Finding) -> Self {
+        Self::refusal(&finding.detail).with_finding(finding)
+    }
+
+    pub(crate) fn with_finding(self, finding: Finding) -> Self {
+        Self { finding: Some(Box::new(finding)), ..self }
+    }
+
+    pub(crate) fn finding(&self) -> Finding {
+        self.finding.as_deref().cloned().unwrap_or_else(|| Finding::new("failed", self))
     }
 
     pub(crate) fn known_cause(&self) -> Option<Cause> {

@@ -56,8 +56,12 @@
 //! - `zookeeper`: regions on Apache BookKeeper.
 //! - `cli`: the `georepl` binary.
 
+#[doc(hidden)]
+pub mod __private;
 pub mod admin;
 mod error;
+#[allow(missing_docs, reason = "only `__private` exports it")]
+mod finding;
 pub mod manager;
 mod pattern;
 #[cfg(feature = "peer")]

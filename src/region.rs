@@ -23,6 +23,7 @@ mod owners;
 mod quorums;
 mod reader;
 mod relocation;
+mod remote_addresses;
 mod remote_losses;
 mod renewal;
 mod repair;

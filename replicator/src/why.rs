@@ -449,11 +449,11 @@ pub struct Why {
 impl fmt::Display for Why {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { reason, since, wake, backlog } = self;
-        let behind = counted(*backlog, "entry", "entries");
+        write_backlog(f, *backlog)?;
         if let (0, Reason::Stopped(StopReason::RemoteTerminated(message))) = (backlog, reason) {
-            return write!(f, "{behind} behind: at the remote, {message}; nothing is left to do");
+            return write!(f, "at the remote, {message}; nothing is left to do");
         }
-        write!(f, "{behind} behind: {reason}, for {:.1} s; ", since.as_secs_f64())?;
+        write!(f, "{reason}, for {:.1} s; ", since.as_secs_f64())?;
         match wake {
             Wake::Operator if *reason == Reason::Stopped(StopReason::Drained) => {
                 write!(f, "nothing is left to do")
@@ -470,6 +470,14 @@ impl fmt::Display for Why {
             Wake::Append => write!(f, "resumes with the next entry"),
             Wake::Nothing => write!(f, "no retry is scheduled"),
         }
+    }
+}
+
+/// The alternate form, `{:#}`, leaves it out.
+fn write_backlog(f: &mut fmt::Formatter<'_>, backlog: u64) -> fmt::Result {
+    match f.alternate() {
+        true => Ok(()),
+        false => write!(f, "{} behind: ", counted(backlog, "entry", "entries")),
     }
 }
 

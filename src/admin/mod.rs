@@ -66,7 +66,7 @@ const CONCURRENT_TOPICS: usize = 32;
 #[derive(Clone)]
 pub struct Admin {
     manager: Manager,
-    address: Arc<str>,
+
     /// What stands for all topics, unless it is empty.
     patterns: Arc<[Pattern]>,
     on_progress: Option<Arc<dyn Fn(usize, usize) + Send + Sync>>,
@@ -75,13 +75,15 @@ pub struct Admin {
 impl Admin {
     /// The administration of the manager's region.
     pub fn new(manager: Manager) -> Self {
-        Self { manager, address: "<region>".into(), patterns: Arc::default(), on_progress: None }
+        Self { manager, patterns: Arc::default(), on_progress: None }
     }
 
-    /// Sets the region's address for the `georepl` commands that reports suggest.
+    /// Sets the region's address for the `georepl` commands that reports suggest. The manager's
+    /// later replications use it too.
     #[must_use]
     pub fn address(self, address: impl ToString) -> Self {
-        Self { address: address.to_string().into(), ..self }
+        self.manager.set_address(address.to_string());
+        self
     }
 
     /// Restricts [`topics`](Self::topics), and each operation on all topics, to those that match. They

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Admin, text};
 use crate::error::{Error, ErrorKind};
+use crate::finding::quote;
 use crate::manager::Cause;
 use crate::manager::slots::Access;
 use crate::source::Mode;
@@ -61,13 +62,15 @@ pub struct QuarantineSummary {
 
 impl QuarantineSummary {
     pub(super) fn new(
-        region: &str,
+        region: Option<&str>,
         topic: &str,
         remote: &str,
         entries: &BTreeMap<Position, Kept>,
     ) -> Option<Self> {
         let first = *entries.first_key_value()?.0;
-        let list = format!("georepl quarantine list --region {region} {topic} --remote {remote}");
+        let region = region.map(|it| format!(" --region {}", quote(it))).unwrap_or_default();
+        let list =
+            format!("georepl quarantine list{region} {} --remote {}", quote(topic), quote(remote));
         Some(Self { entries: entries.len(), first, list })
     }
 }

@@ -11,6 +11,7 @@ use tokio::time::{sleep, timeout};
 use super::Admin;
 use super::why::{Assessed, Unopened};
 use crate::error::{Error, ErrorKind};
+use crate::finding::counted;
 use crate::manager::{Cause, State};
 use crate::region::{Action, Request};
 use crate::source::region::plan_resend;
@@ -211,9 +212,9 @@ impl Admin {
             return Ok(RemoteChange { done: mode.applies(), ..plan });
         }
         let mut cost = format!(
-            "{} entries of {} topics would be sent again",
-            plan.backlog,
-            plan.changed.len()
+            "{} of {} would be sent again",
+            counted(plan.backlog, "entry"),
+            counted(plan.changed.len(), "topic")
         );
         if plan.lost > 0 {
             cost += &format!(", and {} that the source has deleted would be given up", plan.lost);
@@ -284,10 +285,10 @@ impl Admin {
             }
             let lost = (plan.lost > 0).then(|| format!("; {remote} has lost {} more", plan.lost));
             mode.guard(format!(
-                "{} topics would lose their position for {remote}, with {} entries in the backlog and {} \
+                "{} would lose the position for {remote}, with {} in the backlog and {} \
                  in quarantine{}",
-                plan.changed.len(),
-                plan.backlog,
+                counted(plan.changed.len(), "topic"),
+                counted(plan.backlog, "entry"),
                 plan.quarantined,
                 lost.unwrap_or_default()
             ))?;

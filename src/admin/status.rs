@@ -16,6 +16,7 @@ use super::quarantine::QuarantineSummary;
 use super::why::{Assessed, Unopened};
 use super::{Admin, text};
 use crate::error::Error;
+use crate::finding::{Finding, counted};
 use crate::manager::State;
 use crate::region::ReplicaHealth;
 use crate::source::region::restores::describe_forgotten;
@@ -47,6 +48,9 @@ pub struct Status {
     /// Conditions that stop appends now or soon, missing replicas and unfinished restores.
     #[serde(default)]
     pub warnings: Vec<String>,
+    /// The warnings as values.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) findings: Vec<Finding>,
 }
 
 /// The health of a bookie.
@@ -144,6 +148,8 @@ pub struct CursorStatus {
     pub subscriptions: Vec<georepl_replicator::pulsar::failover::Failover>,
     /// Quarantined entries of a replication cursor.
     pub quarantine: Option<QuarantineSummary>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) finding: Option<Finding>,
 }
 
 /// A topic's internals, with the field names of `pulsar-admin topics stats-internal`.
@@ -162,7 +168,7 @@ pub struct InternalStats {
 #[derive(Default)]
 struct TopicReport {
     status: TopicStatus,
-    warnings: Vec<String>,
+    warnings: Vec<Finding>,
     senders: Vec<Sender>,
 }
 
@@ -200,19 +206,21 @@ impl Admin {
             if let Some(region) = region {
                 let ensemble = region.quorums().ensemble();
                 if writable < ensemble {
-                    warnings.push(format!(
+                    let detail = format!(
                         "a new ledger needs {ensemble} writable bookies and the region has {writable}; restore bookies, free disk \
                          space, or lower the ensemble size with georepl quorums"
-                    ));
+                    );
+                    warnings.push(Finding::new("bookies", detail));
                 }
                 marked.extend(region.client().marked().await.map_err(Error::other)?);
-                warnings.extend(replicas.warning.clone());
+                warnings.extend(replicas.warning.iter().map(|it| Finding::new("replicas", it)));
             }
             #[cfg(feature = "pulsar")]
             if let Some(source) = self.source().pulsar() {
                 let own = self.manager.assignments();
                 let own = own.into_iter().map(|(remote, it)| (source.anchor_name(&remote), it));
-                warnings.extend(shards::mark_unowned(&mut topics, own, &source.anchor_name("")));
+                let unowned = shards::mark_unowned(&mut topics, own, &source.anchor_name(""));
+                warnings.extend(unowned.iter().map(|it| Finding::new("shards", it)));
             }
             let healthy = writable == bookies.len()
                 && marked.is_empty()
@@ -227,9 +235,19 @@ impl Admin {
                 bookies,
                 under_replicated_ledgers: marked.into_iter().map(LedgerId::get).collect(),
                 topics,
-                warnings,
+                warnings: warnings.iter().map(|it| self.describe_warning(it)).collect(),
+                findings: warnings,
             })
         })
+    }
+
+    fn describe_warning(&self, warning: &Finding) -> String {
+        let text = warning.text(self.manager.address().as_deref());
+        match (&warning.subject.topic, &warning.subject.remote) {
+            (Some(topic), Some(remote)) => format!("topic {topic}, remote {remote}: {text}"),
+            (Some(topic), None) => format!("topic {topic}: {text}"),
+            (None, _) => text,
+        }
     }
 
     /// A topic's internals.
@@ -288,7 +306,10 @@ impl Admin {
         }
         for (bookie, ledgers) in &replicas.lost {
             if region.registered().iter().all(|registered| registered.id != *bookie) {
-                let reason = format!("it is not registered, and {} ledgers name it", ledgers.len());
+                let reason = format!(
+                    "it is not registered, and is named by {}",
+                    counted(ledgers.len(), "ledger")
+                );
                 add(bookie.to_string(), BookieState::Missing, Some(reason));
             }
         }
@@ -307,17 +328,20 @@ impl Admin {
                     return TopicReport { status, ..TopicReport::default() };
                 }
             };
-        let mut warnings = Vec::from_iter(record.warning.map(|it| format!("topic {topic}: {it}")));
+        let mut warnings =
+            Vec::from_iter(record.warning.map(|it| Finding::new("topic", it).topic(&*topic)));
         let mut cursors = Vec::from_iter(record.cursors.into_iter().map(CursorStatus::of));
         for (remote, stored, found) in replications {
             let reason = (found.state == State::Blocked).then_some(found.detail);
             // It has no cursor to show.
             if stored.lacks_position && stored.cursor.mark_delete.is_none() {
-                warnings.extend(reason.map(|it| format!("topic {topic}, remote {remote}: {it}")));
+                warnings.extend(reason.map(|_| found.finding));
                 continue;
             }
             cursors.push(CursorStatus {
                 reason,
+                finding: matches!(found.state, State::Blocked | State::Retrying)
+                    .then_some(found.finding),
                 replicating: found.is_replicating,
                 paused: stored.paused_for.is_some(),
                 retrying: found.state == State::Retrying,
@@ -328,7 +352,7 @@ impl Admin {
                 #[cfg(feature = "pulsar")]
                 subscriptions: stored.subscriptions,
                 quarantine: QuarantineSummary::new(
-                    &self.address,
+                    self.manager.address().as_deref(),
                     &topic,
                     &remote,
                     &stored.quarantine,

@@ -8,6 +8,7 @@ use super::Admin;
 use super::quarantine::QuarantineSummary;
 use crate::TopicHeld;
 use crate::error::{Error, ErrorKind};
+use crate::finding::Finding;
 use crate::manager::Replication;
 use crate::manager::assess::{Assessment, Reason, Subject, assess};
 use crate::region::Region;
@@ -38,6 +39,8 @@ pub struct ReplicationStatus {
     pub stopped_reason: Option<String>,
     /// Quarantined entries. They block nothing.
     pub quarantine: Option<QuarantineSummary>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) finding: Option<Finding>,
 }
 
 /// A topic's stored state, with each of its replications assessed.
@@ -87,12 +90,13 @@ impl Admin {
                 stopped_reason: stop.as_ref().and_then(|stop| stop.reason.clone()),
                 stopped: stop.map(|stop| stop.why),
                 quarantine: QuarantineSummary::new(
-                    &self.address,
+                    self.manager.address().as_deref(),
                     &topic,
                     &remote,
                     &record.quarantine,
                 ),
                 remote: Some(remote),
+                finding: Some(found.finding),
             }
         };
         match self.assess(&topic, Depth::Replications, is_named).await {
@@ -127,7 +131,9 @@ impl Admin {
         let assess = |it: &Replication| {
             let mut found = it.assessment();
             if found.reason != Reason::SourceUnavailable {
-                found.detail += &format!("; the topic's stored state is unknown: {error}");
+                let unknown = error.finding().context("the topic's stored state is unknown");
+                found.finding = found.finding.and(unknown);
+                found.detail = found.finding.text(self.manager.address().as_deref());
             }
             (it.remote().to_owned(), ReplicationRecord::default(), found)
         };
@@ -180,8 +186,9 @@ impl Admin {
         let assess = |(remote, stored): (String, ReplicationRecord)| {
             let activity = self.manager.replication(topic, &remote).and_then(|it| it.activity());
             let has_rules = has_rules && self.manager.is_in_shard(topic);
+            let address = self.manager.address();
             let subject =
-                Subject { topic, remote: &remote, address: Some(&self.address), has_rules };
+                Subject { topic, remote: &remote, address: address.as_deref(), has_rules };
             let found = assess(subject, &stored, activity.as_ref());
             (remote, stored, found)
         };
@@ -212,8 +219,9 @@ impl Admin {
         }
         let mut replications = Vec::new();
         for (remote, stored) in std::mem::take(&mut record.replications) {
+            let address = self.manager.address();
             let subject =
-                Subject { topic, remote: &remote, address: Some(&self.address), has_rules: true };
+                Subject { topic, remote: &remote, address: address.as_deref(), has_rules: true };
             let found = assess(subject, &stored, None);
             replications.push((remote, stored, found));
         }
@@ -280,7 +288,8 @@ mod tests {
             progress.loss = Some(Loss { left: None });
         };
         cursor.store_progress(lose).await.unwrap();
-        let lost = region::replication(admin.region(), topic.ledger(), "east").await.loss.unwrap();
+        let lost =
+            region::replication(admin.region(), topic.ledger(), "east").await.loss.unwrap().detail;
         assert!(lost.contains(&last.to_string()), "{lost}");
         let check = async |reason| {
             let statuses = admin.why(&[]).await.unwrap();

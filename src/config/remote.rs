@@ -56,6 +56,15 @@ impl Remote {
         }
     }
 
+    /// What `--to` takes for the cluster of this name, in any working directory.
+    pub(crate) fn address_as(&self, name: &str) -> String {
+        match self.clone().absolute() {
+            Self::Pulsar(to) => to.with_name(name).to_string(),
+            Self::Peer(to) => to.with_name(name).to_string(),
+            Self::Region(location) => location.to_string(),
+        }
+    }
+
     /// The options of the address that refer to certificates.
     pub(crate) fn certificates(&self) -> Vec<(&'static str, &Reference, Option<&Reference>)> {
         match self {

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use georepl::__private::quote;
 use georepl::{ClusterError, MissingBookie, OpenRegionError, Region, RegionBuilder};
 use tokio::net::UnixStream;
 
@@ -164,7 +165,7 @@ async fn open_cluster(cluster: &Cluster, builder: RegionBuilder) -> Result<Regio
 
 /// What to do about a region that has too few bookies to open.
 fn recovery_steps(directory: &Path, lacking: usize, missing: &[MissingBookie]) -> String {
-    let at = directory.display();
+    let at = quote(&directory.to_string_lossy());
     let names: Vec<_> = missing.iter().map(|missing| missing.bookie.to_string()).collect();
     let bookies = if lacking == 1 { "bookie" } else { "bookies" };
     format!(

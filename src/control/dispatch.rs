@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use georepl::__private::counted;
 use georepl::admin::{Admin, BookieState, Quorums};
 use georepl::manager::SubscriptionStore;
 use georepl::replicator::Source;
@@ -220,7 +221,7 @@ async fn execute(
             report(retention::remove(admin, topic, run.mode(consent)).await?)
         }
         Command::TrimTopic { topic } => {
-            let mut what = format!("deleted {} ledgers", admin.trim(&topic).await?);
+            let mut what = format!("deleted {}", counted(admin.trim(&topic).await?, "ledger"));
             if admin.bookies().iter().any(|it| it.state == BookieState::ReadOnly) {
                 what += "; a bookie is still read-only; free disk space, or shorten a retention";
             }

@@ -37,7 +37,7 @@ impl Globs {
     }
 
     /// With these topics as further globs.
-    pub(super) fn and(&self, topics: &[String]) -> Self {
+    pub(crate) fn and(&self, topics: &[String]) -> Self {
         Self { matching: [topics, &self.matching].concat(), except: self.except.clone() }
     }
 

@@ -112,8 +112,8 @@ impl Owner {
         let location = Location::Pulsar(Box::new(address.clone())).absolute();
         let manager = Manager::for_pulsar(address.source()?);
         address.reading.apply_to_manager(&manager);
-        // A shell would split the address at `&`.
-        let admin = Admin::new(manager).address(format!("'{location}'"));
+
+        let admin = Admin::new(manager).address(&location);
         Ok(Arc::new(Self::new(admin, location, purpose, handler)))
     }
 

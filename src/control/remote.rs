@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use georepl::__private::with_address;
 use georepl::manager::{
     NameMap, PolicyRecord, Remote, RunUpdate, SchemaHistory, SubscriptionPositions,
     SubscriptionStore,
@@ -104,7 +105,8 @@ impl Target {
             .policies
             .apply(remote.subscriptions(request.settings.subscriptions.clone()));
         let remote = remote.map(names).provisional_name(&request.to.label());
-        let target = Self { remote, region };
+        let address = request.to.address_as(remote.name());
+        let target = Self { remote: with_address(remote, address), region };
         if let Err(same_name) = check(target.remote.name()) {
             target.close().await?;
             return Err(same_name.into());
@@ -142,7 +144,7 @@ impl Target {
                 (region.as_remote(), Some(region))
             }
         };
-        Ok(Self { remote: remote.map(names), region })
+        Ok(Self { remote: with_address(remote.map(names), to.address_as(name)), region })
     }
 }
 

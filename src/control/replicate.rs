@@ -10,6 +10,7 @@ use std::convert::Infallible;
 use std::time::{Duration, SystemTime};
 
 use futures::{StreamExt, stream};
+use georepl::__private::{Finding, Remedy, counted, group, scope};
 use georepl::admin::{Admin, PolicyFinding, PolicyOutcome};
 use georepl::manager::{Manager, Options, Pattern, Progress, Rate, Remote};
 use georepl::replicator::Poison;
@@ -158,14 +159,17 @@ async fn commands_for_owners(
     for rename in &settings.map.0 {
         options.extend(["--map", rename]);
     }
-    let from = owner.location.to_string();
+    let to = Some(request.to.address_as(&report.to));
+    let remedy = Remedy::Replicate { to, options: options.into_iter().map(Into::into).collect() };
     let mut commands = Vec::new();
     for ((host, process), topics) in by_owner {
-        let words = [&["--from", &from], &options[..], &topics].concat();
-        commands.push(format!(
-            "process {process} on {host} owns {} topics; run this there: georepl replicate --to <address of {}> {}",
-            topics.len(), report.to, shlex::try_join(words).unwrap_or_default()
-        ));
+        let findings = Vec::from_iter(
+            topics.iter().map(|it| Finding::default().topic(*it).remedy(remedy.clone())),
+        );
+        let steps = group(&findings)[0].steps(&scope(owner.admin.manager()), usize::MAX);
+        let (topics, command) = (counted(topics.len(), "topic"), &steps[0].commands[0]);
+        commands
+            .push(format!("process {process} on {host} owns {topics}; run this there: {command}"));
     }
     commands
 }

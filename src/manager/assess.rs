@@ -9,28 +9,29 @@ use georepl_replicator::metrics::ReplicationState as State;
 use georepl_replicator::{Diagnosis, Reason as Stall, TextCause, Why};
 
 use crate::error::{Error, ErrorKind};
-use crate::source::{Link, ReplicationRecord, Stop};
+use crate::finding::{Finding, Remedy, counted};
+use crate::source::{ReplicationRecord, Stop};
 
 /// A start that has failed this often in a row will not succeed by itself. That takes about 7 s.
 const FAILURES_UNTIL_BLOCKED: u32 = 4;
 
 /// The reasons that a replicator records for other processes, and the state that each implies.
-const RECORDED: [(&str, State); 15] = [
-    ("connecting", State::Retrying),
-    ("read-failed", State::Retrying),
-    ("storing", State::Retrying),
-    ("transaction-open", State::Replicating),
-    ("refused", State::Blocked),
-    ("remote-not-writable", State::Blocked),
-    ("remote-behind", State::Blocked),
-    ("remote-ahead", State::Blocked),
-    ("cursor-behind", State::Blocked),
-    ("unreadable", State::Blocked),
-    ("quarantine-full", State::Blocked),
-    ("stopped", State::Blocked),
-    ("not-opened", State::Blocked),
-    ("source-refused", State::Blocked),
-    ("sync-failed", State::Blocked),
+const RECORDED: [Reason; 15] = [
+    Reason::CONNECTING,
+    Reason::TRANSACTION_OPEN,
+    Reason::REMOTE_NOT_WRITABLE,
+    Reason::REMOTE_BEHIND,
+    Reason::NOT_OPENED,
+    Reason::OfReplicator("read-failed", State::Retrying),
+    Reason::OfReplicator("storing", State::Retrying),
+    Reason::OfReplicator("refused", State::Blocked),
+    Reason::OfReplicator("remote-ahead", State::Blocked),
+    Reason::OfReplicator("cursor-behind", State::Blocked),
+    Reason::OfReplicator("unreadable", State::Blocked),
+    Reason::OfReplicator("quarantine-full", State::Blocked),
+    Reason::OfReplicator("stopped", State::Blocked),
+    Reason::OfReplicator("source-refused", State::Blocked),
+    Reason::OfReplicator("sync-failed", State::Blocked),
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,7 +59,7 @@ pub(crate) enum Activity {
     Waiting {
         reason: Reason,
         since: Duration,
-        detail: String,
+        finding: Finding,
     },
     /// The last attempts to start have failed, and the supervisor retries.
     Failing {
@@ -91,11 +92,25 @@ pub(crate) struct Assessment {
     pub(crate) since: Duration,
     /// `None` if it is unknown.
     pub(crate) backlog: Option<u64>,
-    /// The cause and the remedy.
+    pub(crate) finding: Finding,
+    /// The finding as text, with its commands.
     pub(crate) detail: String,
 }
 
 impl Reason {
+    pub(crate) const CONNECTING: Self = Self::OfReplicator("connecting", State::Retrying);
+    pub(crate) const TRANSACTION_OPEN: Self =
+        Self::OfReplicator("transaction-open", State::Replicating);
+    pub(crate) const REMOTE_NOT_WRITABLE: Self =
+        Self::OfReplicator("remote-not-writable", State::Blocked);
+    pub(crate) const REMOTE_BEHIND: Self = Self::OfReplicator("remote-behind", State::Blocked);
+    /// Unlike `NotOpened`, it has lasted so long that an operator has to act.
+    pub(crate) const NOT_OPENED: Self = Self::OfReplicator("not-opened", State::Blocked);
+
+    pub(crate) fn finding(self, detail: impl ToString) -> Finding {
+        Finding::new(self.name(), detail)
+    }
+
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Starting => "starting",
@@ -115,9 +130,8 @@ impl Reason {
 
     /// A newer version may have stored a name that this one does not know.
     pub(crate) fn recorded(name: &str) -> Self {
-        let known = RECORDED.into_iter().find(|(known, _)| *known == name);
-        let (name, state) = known.unwrap_or(("other", State::Blocked));
-        Self::OfReplicator(name, state)
+        let known = RECORDED.into_iter().find(|known| known.name() == name);
+        known.unwrap_or(Self::OfReplicator("other", State::Blocked))
     }
 
     const fn state(self) -> State {
@@ -137,12 +151,10 @@ impl Reason {
 impl Assessment {
     /// The detail, after the backlog.
     pub(crate) fn explanation(&self) -> String {
-        let behind = match self.backlog {
-            None => return self.detail.clone(),
-            Some(1) => "1 entry behind: ".to_owned(),
-            Some(entries) => format!("{entries} entries behind: "),
-        };
-        format!("{behind}{}", self.detail.strip_prefix(&behind).unwrap_or(&self.detail))
+        match self.backlog {
+            Some(entries) => format!("{} behind: {}", counted(entries, "entry"), self.detail),
+            None => self.detail.clone(),
+        }
     }
 }
 
@@ -156,7 +168,8 @@ pub(crate) fn assess(
     // A standby knows less than the owner's record.
     let is_standby = matches!(activity, Some(Activity::Waiting { reason: Reason::Standby, .. }));
     let activity = activity.filter(|_| !is_standby || record.cursor.name.is_empty());
-    let (mut reason, since, mut detail) = cause(subject, record, activity);
+    let (mut reason, since, first) = cause(subject, record, activity);
+    let mut findings = vec![first];
     let backlog = match activity {
         Some(Activity::Running(diagnosis)) => Some(diagnosis.why.backlog),
         _ => record.cursor.backlog,
@@ -195,37 +208,36 @@ pub(crate) fn assess(
         || has_failed
         || problems.clone().any(is_lasting)
         || (is_left_behind && subject.has_rules);
-    let problems = Vec::from_iter(problems.map(Error::to_string));
+    let problems = Vec::from_iter(problems.map(Error::finding));
     let is_replicating = match reason {
         Reason::Idle | Reason::OfReplicator(..) => true,
         Reason::OwnedElsewhere => record.owner.is_some(),
         _ => false,
     };
     if !problems.is_empty() && is_replicating && reason.state() != State::Blocked {
-        (reason, detail) = (Reason::SyncFailed, String::new());
+        reason = Reason::SyncFailed;
+        findings.clear();
     } else if record.gap.is_some()
         && matches!(reason.state(), State::Replicating | State::Idle | State::OwnedElsewhere)
     {
         reason = Reason::Gap;
     }
     let state = if is_blocked { State::Blocked } else { reason.state() };
-    let gap = record.gap.as_ref().map(|gap| format!("{}{}", gap.text, subject.region_option()));
-    for note in
-        gap.iter().chain(&unfinished).chain(&record.loss).chain(&problems).chain(&record.notes)
-    {
-        if !detail.contains(note) {
-            detail += &format!("{}{note}", if detail.is_empty() { "" } else { "; " });
-        }
-    }
-    if record.can_resend && (is_unattended || record.owner.is_some()) {
-        detail += &format!(
-            "; georepl resend --remote {}{} seeks all topics",
-            subject.remote,
-            subject.region_option()
-        );
-    }
+    findings.extend(
+        record
+            .gap
+            .clone()
+            .filter(|gap| !gap.blocks || reason != Reason::Gap)
+            .map(|gap| *gap.finding),
+    );
+    findings.extend(unfinished.map(|it| reason.finding(it)));
+    findings.extend(record.loss.iter().chain(&problems).chain(&record.notes).cloned());
+    let finding = findings.into_iter().reduce(Finding::and).expect("a reason has a finding");
+    let mut finding = finding.topic(subject.topic).remote(subject.remote);
+    finding.cause.kind = reason.name().into();
+    let detail = finding.text(subject.address);
     let needs_operator = state == State::Blocked || is_left_behind;
-    Assessment { state, reason, needs_operator, is_replicating, since, backlog, detail }
+    Assessment { state, reason, needs_operator, is_replicating, since, backlog, finding, detail }
 }
 
 /// The first reason that applies.
@@ -233,32 +245,35 @@ fn cause(
     subject: Subject<'_>,
     record: &ReplicationRecord,
     activity: Option<&Activity>,
-) -> (Reason, Duration, String) {
+) -> (Reason, Duration, Finding) {
     let now = Duration::ZERO;
     match (activity, &record.owner, &record.stop) {
-        _ if let Some(error) = &record.cursor.error => (Reason::NotOpened, now, error.to_string()),
-        _ if record.gap.as_ref().is_some_and(|gap| gap.blocks) => (Reason::Gap, now, String::new()),
-        _ if let Some(since) = record.paused_for => (Reason::Paused, since, subject.paused()),
+        _ if let Some(error) = &record.cursor.error => (Reason::NotOpened, now, error.finding()),
+        _ if let Some(gap) = record.gap.clone().filter(|gap| gap.blocks) => {
+            (Reason::Gap, now, *gap.finding)
+        }
+        _ if let Some(since) = record.paused_for => (Reason::Paused, since, paused()),
         // The supervisor starts it in a moment.
         (Some(Activity::Running(it)), ..) if can_start(&it.why) && it.state() != State::Blocked => {
-            (Reason::Starting, now, "starting the replicator".to_owned())
+            (Reason::Starting, now, Reason::Starting.finding("starting the replicator"))
         }
         (Some(Activity::Running(it)), ..) => {
-            (Reason::OfReplicator(it.name(), it.state()), it.why.since, describe(it))
+            (Reason::OfReplicator(it.name(), it.state()), it.why.since, diagnosed(it))
         }
-        (Some(Activity::Waiting { reason, since, detail }), ..) => {
-            (*reason, *since, detail.clone())
+        (Some(Activity::Waiting { reason, since, finding }), ..) => {
+            (*reason, *since, finding.clone())
         }
         (Some(Activity::Failing { error, since, .. }), ..) => {
-            (Reason::NotOpened, *since, error.to_string())
+            (Reason::NotOpened, *since, error.finding())
         }
-        (None, Some(owner), Some(Stop { ago, reason, why })) => {
+        (None, Some(owner), Some(stop @ Stop { ago, reason, why })) => {
             let reason = Reason::recorded(reason.as_deref().unwrap_or_default());
-            (reason, *ago, format!("the process at {owner} reports: {why}"))
+            let detail = format!("the process at {owner} reports: {why}");
+            (reason, *ago, reason.finding(detail).variant(variant_of(stop)))
         }
         (None, Some(owner), None) => {
             let detail = format!("the process at {owner} is replicating, and reports no stall");
-            (Reason::OwnedElsewhere, now, detail)
+            (Reason::OwnedElsewhere, now, Finding::with_figures("owned-elsewhere", detail))
         }
         (None, None, stop) => (
             Reason::NotRunning,
@@ -269,49 +284,37 @@ fn cause(
 }
 
 impl Subject<'_> {
-    fn region_option(&self) -> String {
-        self.address.map(|address| format!(" --region {address}")).unwrap_or_default()
-    }
-
-    fn paused(&self) -> String {
-        describe_pause((self.topic, self.remote)) + &self.region_option()
-    }
-
-    fn not_running(&self, record: &ReplicationRecord) -> String {
-        let (Self { topic, remote, .. }, region) = (self, self.region_option());
-        let mut text = "no replicator is running".to_owned();
+    fn not_running(&self, record: &ReplicationRecord) -> Finding {
+        let note = |detail: String| Reason::NotRunning.finding(detail);
+        let mut found = note("no replicator is running".into());
         if record.lacks_position && record.cursor.mark_delete.is_some() {
-            text += ", and no position is stored";
+            found.detail += ", and no position is stored";
         }
-        if let Some(Stop { ago, reason, why }) = &record.stop {
+        if let Some(stop @ Stop { ago, reason, why }) = &record.stop {
             let reason = reason.as_ref().map(|it| format!("with reason {it} ")).unwrap_or_default();
-            text += &format!("; the last one stopped {reason}{} ago: {why}", approximate(*ago));
+            let detail = format!("the last one stopped {reason}{} ago: {why}", approximate(*ago));
+            found = found.and(note(detail).variant(variant_of(stop)));
         }
-        let quoted = shlex::try_quote(topic).unwrap_or_default();
-        let remove = format!("georepl remote remove {remote} {quoted}{region} --yes");
-        if let Some(shard) = record.shard().filter(|_| !self.has_rules) {
-            return format!("{text}; start the process of shard {shard}, or run {remove}");
+        let advice = match self.has_rules {
+            true => Some(format!("no rule sends this topic to {}, so add one", self.remote)),
+            false => record.shard().map(|shard| format!("start the process of shard {shard}")),
+        };
+        if let Some(advice) = advice {
+            return found.and(note(advice)).remedy(Remedy::Remove);
         }
-        if self.has_rules {
-            return format!(
-                "{text}; no rule sends this topic to {remote}, so add one, or run {remove}"
-            );
-        }
-        let from = self.address.unwrap_or("<region>");
-        text += &format!(
-            "; run georepl replicate --from {from} --to <address of {remote}> {quoted}{}",
-            record.options.arguments(topic)
-        );
-        match (record.lacks_position, &record.stop) {
-            (false, _) => text,
-            (true, None) => format!("{text}, or dismiss this with {remove}"),
-            (true, Some(_)) => {
-                format!(
-                    "{text}, or dismiss this with georepl clear {quoted} --remote {remote}{region} --yes"
-                )
-            }
-        }
+        let (to, options) = (record.remote_address.clone(), record.options.arguments(self.topic));
+        let dismissal = if record.stop.is_some() { Remedy::Clear } else { Remedy::Remove };
+        found
+            .remedy(Remedy::Replicate { to, options })
+            .remedy(record.lacks_position.then_some(dismissal))
     }
+}
+
+/// A stored stop has a reason's name and a text. The texts of these reasons have attempts or positions.
+pub(crate) fn variant_of(stop: &Stop) -> &str {
+    const WITH_FIGURES: [&str; 5] =
+        ["connecting", "remote-behind", "remote-ahead", "cursor-behind", "transaction-open"];
+    stop.reason.as_deref().filter(|it| WITH_FIGURES.contains(it)).unwrap_or(&stop.why)
 }
 
 /// Whether the replicator is stopped and can be started again.
@@ -319,21 +322,35 @@ pub(super) fn can_start(why: &Why) -> bool {
     matches!(&why.reason, Stall::Stopped(reason) if reason.may_restart())
 }
 
-pub(super) fn describe_pause((topic, remote): Link<'_>) -> String {
-    let topic = shlex::try_quote(topic).unwrap_or_default();
-    format!(
-        "an operator paused the replication; resume it with georepl resume --remote {remote} {topic}"
-    )
+pub(crate) fn paused() -> Finding {
+    Reason::Paused.finding("an operator paused the replication").remedy(Remedy::Resume)
 }
 
-pub(super) fn describe_mapping(earlier: &str, remote_topic: &str) -> String {
-    format!(
+pub(super) fn mapped_elsewhere(earlier: &str, remote_topic: &str) -> Finding {
+    let detail = format!(
         "earlier runs have sent this topic to {earlier}, and this one would continue in \
-         {remote_topic}; use the same mapping, or start over with georepl seek --to earliest"
-    )
+         {remote_topic}; use the same mapping, or start over"
+    );
+    Finding::with_figures("mapping", detail).remedy(Remedy::Seek { to: "earliest".into() })
 }
 
-/// A replicator's reason, with the command that helps.
+pub(super) fn diagnosed(diagnosis: &Diagnosis) -> Finding {
+    let variant = match &diagnosis.why.reason {
+        Stall::Connecting { last: Some(message), .. }
+        | Stall::RemoteNotWritable { message }
+        | Stall::Refused { message, .. }
+        | Stall::Unreadable { message, .. }
+        | Stall::QuarantineFull { message, .. }
+        | Stall::ReadFailed { message }
+        | Stall::Storing { failed: Some(message) } => message.to_string(),
+        Stall::Stopped(reason) => reason.to_string(),
+        Stall::TransactionOpen { end, .. } => end.to_string(),
+        _ => diagnosis.name().to_owned(),
+    };
+    Finding::new(diagnosis.name(), describe(diagnosis)).variant(variant)
+}
+
+/// A replicator's reason, with what helps.
 pub(super) fn describe(diagnosis: &Diagnosis) -> String {
     let Why { reason, .. } = &diagnosis.why;
     let hint = match reason {
@@ -344,16 +361,16 @@ pub(super) fn describe(diagnosis: &Diagnosis) -> String {
             "; if the remote is a region, run georepl status there to see which cursors have a backlog"
         }
         Stall::RemoteBehind { watermark: None, .. } => {
-            "; from a region, georepl resend seeks all topics, and replicate --restore refills an empty remote"
+            "; from a region, replicate --restore refills an empty remote"
         }
-        Stall::RemoteBehind { .. } => "; from a region, georepl resend seeks all topics",
+
         Stall::Refused { .. } if diagnosis.state() == State::Blocked => {
             "; allow the entry at the remote, or skip it; in a region you can also quarantine it, and \
              one that was released needs georepl quarantine discard instead of a skip"
         }
         _ => "",
     };
-    format!("{diagnosis}{hint}")
+    format!("{diagnosis:#}{hint}")
 }
 
 /// A duration in its largest unit.

@@ -31,6 +31,8 @@ pub(super) struct Context {
     pub(super) unmatched: Mutex<Vec<(super::Rule, String)>>,
     /// Why the rules are not applied to a topic, or under `*` to any new one.
     pub(super) rule_errors: Mutex<BTreeMap<Arc<str>, Error>>,
+    /// The source's, for the commands of remedies.
+    pub(super) address: Mutex<Option<Arc<str>>>,
     pub(super) slots: Slots,
     pub(super) budget: MemoryBudget,
     pub(super) metrics: Metrics,
@@ -54,6 +56,7 @@ impl Context {
             losses: losses.clone(),
             survey: Survey::new(source.clone(), slots.clone(), metrics.clone(), losses),
             filter: Mutex::default(),
+            address: Mutex::default(),
             sharding: <_>::default(),
             quotas: Mutex::default(),
             source,
@@ -77,7 +80,13 @@ impl Context {
             let metrics = self.metrics.replication(source.name(), remote.name(), &topic);
             let (names, limiter) =
                 ((topic.clone(), remote.name.clone()), RateLimiter::new(options.rate));
-            Replication::new(names, (metrics, self.losses.clone()), limiter, options.until_deleted)
+            Replication::new(
+                names,
+                (metrics, self.losses.clone()),
+                limiter,
+                options.until_deleted,
+                self.address.lock().clone(),
+            )
         };
         let occupy = || self.slots.occupy(&topic, &remote.name, create);
         let (replication, slot) = self.survey.attend((&topic, remote.name()), occupy)?;

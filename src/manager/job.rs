@@ -42,10 +42,13 @@ impl Job {
 
     /// Ends an attempt to start. It logs a cause only once.
     pub(super) fn fail(&self, cause: Error) {
-        if self.replication.progress().failed != Some(cause.to_string()) {
+        let before = self.replication.progress().failed;
+        self.replication.started(Phase::Failed(cause));
+        if let Some(cause) =
+            self.replication.progress().failed.filter(|it| Some(it) != before.as_ref())
+        {
             self.warn(&cause);
         }
-        self.replication.started(Phase::Failed(cause));
     }
 
     pub(super) fn warn(&self, cause: &dyn Display) {

@@ -355,7 +355,7 @@ impl Manager {
     /// The state of the stored cursors that no replication uses, for example after their rule was
     /// removed. They are found while rules are in force, within a few seconds. It does no I/O.
     pub fn unattended(&self) -> Vec<Snapshot> {
-        self.0.context.survey.snapshots()
+        self.0.context.survey.snapshots(self.address().as_deref())
     }
 
     /// The entries that were not sent, by remote and cause.
@@ -469,6 +469,14 @@ impl Manager {
 
     pub(crate) fn source(&self) -> &dyn TopicSource {
         &*self.0.context.source
+    }
+
+    pub(crate) fn address(&self) -> Option<Arc<str>> {
+        self.0.context.address.lock().clone()
+    }
+
+    pub(crate) fn set_address(&self, address: String) {
+        *self.0.context.address.lock() = Some(address.into());
     }
 
     fn losses(&self) -> &Arc<Losses> {

@@ -8,6 +8,7 @@ use georepl_replicator::metrics::{Backlog, ReplicationState};
 use serde::{Deserialize, Serialize};
 
 use super::assess::Assessment;
+use crate::finding::Finding;
 
 /// The summary of a replication that [`Replication::finished`](super::Replication::finished)
 /// returns and `georepl replicate` prints. The counters include earlier restarts. For monitoring,
@@ -57,6 +58,8 @@ pub struct Progress {
     /// Entries that a Pulsar source deleted, or may have deleted, before they were replicated.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gap: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) finding: Option<Box<Finding>>,
 }
 
 impl Progress {
@@ -115,6 +118,8 @@ pub struct Snapshot {
     pub quarantine: usize,
     /// What the replication has done.
     pub counters: Counters,
+    #[serde(skip)]
+    pub(crate) finding: Option<Box<Finding>>,
 }
 
 impl Snapshot {
@@ -124,7 +129,9 @@ impl Snapshot {
         size: Backlog,
     ) -> Self {
         use ReplicationState::{Idle, Replicating, Starting};
-        let Assessment { state, reason, needs_operator, since, backlog, detail, .. } = found;
+        let Assessment { state, reason, needs_operator, since, backlog, detail, finding, .. } =
+            found;
+        let is_notable = !matches!(state, Starting | Replicating | Idle);
         Self {
             topic,
             remote,
@@ -132,7 +139,8 @@ impl Snapshot {
             reason: reason.name(),
             since,
             needs_operator,
-            detail: Some(detail).filter(|_| !matches!(state, Starting | Replicating | Idle)),
+            detail: is_notable.then_some(detail),
+            finding: is_notable.then(|| Box::new(finding)),
             connected: false,
             backlog: backlog.unwrap_or(size.entries),
             backlog_known: backlog.is_some(),

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use georepl_replicator::{
     EmbeddedRemote, Limits, MemoryShare, Rate, RateLimiter, RemoteProducer, ReplicatorConfig,
 };
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
 
 use super::names::NameMap;
 use super::options::Options;
@@ -27,6 +27,8 @@ pub struct Remote {
     pub(super) provisional_name: Option<Arc<str>>,
     pub(super) producer: Arc<dyn RemoteProducer>,
     pub(super) is_region: bool,
+    /// As the command line takes it. The first replication that reaches the remote stores it.
+    pub(super) unrecorded_address: Arc<Mutex<Option<String>>>,
     pub(super) limits: Arc<Limits>,
     pub(super) rate: Option<Rate>,
     pub(crate) names: NameMap,
@@ -82,6 +84,7 @@ impl Remote {
             provisional_name: None,
             producer,
             is_region: false,
+            unrecorded_address: Arc::default(),
             limits: Arc::default(),
             rate: None,
             names: NameMap::default(),
@@ -140,6 +143,10 @@ impl Remote {
     /// The cluster name.
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    pub(crate) fn with_address(self, address: String) -> Self {
+        Self { unrecorded_address: Arc::new(Mutex::new(Some(address))), ..self }
     }
 
     /// Whether a replication to `other` can continue as one to this remote.

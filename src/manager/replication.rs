@@ -7,18 +7,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use georepl_cursor::{ManagedLedger, Offset};
-use georepl_replicator::metrics::ReplicationMetrics;
+use georepl_replicator::metrics::{ReplicationMetrics, ReplicationState};
 use georepl_replicator::{Diagnosis, Rate, RateLimiter, Replicator, Why};
 use tokio::sync::{Mutex, OwnedMutexGuard, watch};
 use tokio::time::Instant;
 
-use super::assess::{Assessment, Reason, Subject, assess, describe};
+use super::assess::{Assessment, Reason, Subject, assess, diagnosed};
 use super::losses::{Cause, Losses};
 use super::options::Options;
 use super::progress::{Counters, Progress};
 use super::remote::{Diagnostics, Remote};
 use super::stall;
 use crate::error::{self, Error};
+use crate::finding::Finding;
 use crate::source::{Gap, Link, ReplicationRecord};
 
 /// How long a stop waits for receipts. The next start resolves what is still in flight then.
@@ -45,6 +46,8 @@ struct Shared {
 }
 
 struct State {
+    /// The source's, for the commands of remedies.
+    address: Option<Arc<str>>,
     phase: Phase,
     since: Instant,
     /// The attempts to start that have failed in a row.
@@ -71,8 +74,8 @@ struct Last {
     quarantine: usize,
     read_back_problem: Option<String>,
     gap: Option<Gap>,
-    /// The remote's unresolved loss, when the replication was paused.
-    loss: Option<String>,
+    /// The unresolved loss, when the replication was paused or had its last handshake.
+    loss: Option<Box<Finding>>,
 
     /// For a standby, the record of an owner that has stalled. That process may not be monitored.
     stalled_owner: Option<Box<ReplicationRecord>>,
@@ -124,7 +127,7 @@ pub(super) enum Phase {
     Idle(ManagedLedger, Offset),
     Paused(ManagedLedger, Offset),
     /// No replicator can run, for this reason.
-    Waiting(Reason, String),
+    Waiting(Reason, Box<Finding>),
     Failed(Error),
     Stopped,
 }
@@ -232,8 +235,10 @@ impl Replication {
         (metrics, losses): (ReplicationMetrics, Arc<Losses>),
         limiter: RateLimiter,
         until_deleted: bool,
+        address: Option<Arc<str>>,
     ) -> Self {
         let state = watch::Sender::new(State {
+            address,
             phase: Phase::Starting,
             since: Instant::now(),
             failures: 0,
@@ -276,8 +281,7 @@ impl Replication {
             let found = (is_running && has_problem).then(|| state.assess(self.link()));
             metrics.set_trouble(found.map(|Assessment { state, reason, .. }| {
                 let gap = gap.as_ref().map(|_| Reason::Gap);
-                let is_own =
-                    [Reason::SyncFailed, Reason::recorded("transaction-open")].contains(&reason);
+                let is_own = [Reason::SyncFailed, Reason::TRANSACTION_OPEN].contains(&reason);
                 (state, is_own.then_some(reason).or(gap).map(Reason::name))
             }));
             if !is_running {
@@ -363,13 +367,21 @@ impl Replication {
 
     /// Adds the replicator's counters to the totals. `why` is its reason before it was shut down.
     pub(super) fn detach(&self, why: &Diagnosis, next: Phase) {
+        let next = match next {
+            // The failure's text has this topic's positions and times.
+            Phase::Failed(error) if why.state() == ReplicationState::Blocked => {
+                let finding = Finding { cause: diagnosed(why).cause, ..error.finding() };
+                Phase::Failed(error.with_finding(finding))
+            }
+            next => next,
+        };
         self.change(|state| {
             state.take_totals(self.topic());
             state.enter(next);
             let PulsarState { evicted, repeats, expiry_checked, .. } =
                 std::mem::take(&mut state.last.pulsar);
             state.last.pulsar = PulsarState { evicted, repeats, expiry_checked, ..<_>::default() };
-            (state.last.why, state.last.backlog) = (describe(why), Some(why.why.backlog));
+            (state.last.why, state.last.backlog) = (why.to_string(), Some(why.why.backlog));
         });
         self.report_losses();
     }
@@ -472,8 +484,8 @@ impl Replication {
         self.0.state.borrow().last.pulsar.expiry_checked.map(|it| it.elapsed())
     }
 
-    pub(super) fn set_loss(&self, loss: Option<String>) {
-        self.0.state.send_modify(|state| state.last.loss = loss);
+    pub(super) fn set_loss(&self, loss: Option<Finding>) {
+        self.0.state.send_modify(|state| state.last.loss = loss.map(Box::new));
     }
 
     pub(super) fn count_restart(&self) {
@@ -481,7 +493,10 @@ impl Replication {
     }
 
     pub(crate) fn failure_cause(&self) -> Option<error::Cause> {
-        self.0.state.borrow().failure_cause()
+        match &self.0.state.borrow().phase {
+            Phase::Failed(error) => error.known_cause(),
+            _ => None,
+        }
     }
 
     /// `failure` replaces the last failure.
@@ -489,8 +504,14 @@ impl Replication {
         self.change(|state| {
             let Progress { why, failed, .. } = state.progress(self.link());
             state.take_totals(self.topic());
-            let cause = state.failure_cause().filter(|_| failure.is_none());
-            let error = failure.or(failed).map(|it| Error::other(it).with_cause(cause));
+            let error = match (failure, &state.phase) {
+                (Some(failure), _) => Some(Error::other(failure)),
+                (None, Phase::Failed(error)) => Some(error.clone()),
+                (None, Phase::Waiting(_, finding)) => {
+                    failed.map(|_| Error::found(*finding.clone()))
+                }
+                (None, _) => None,
+            };
             state.enter(error.map_or(Phase::Stopped, Phase::Failed));
             (state.last.why, state.finish) = (why, Some(finish));
             state.was_stopped = state.stop.is_some();
@@ -505,13 +526,6 @@ impl Replication {
 }
 
 impl State {
-    fn failure_cause(&self) -> Option<error::Cause> {
-        match &self.phase {
-            Phase::Failed(error) => error.known_cause(),
-            _ => None,
-        }
-    }
-
     fn enter(&mut self, phase: Phase) {
         if !matches!(self.phase, Phase::Waiting(..)) {
             self.last.backlog = self.backlog();

@@ -155,7 +155,7 @@ impl Survey {
                 let failed = |remote: String| {
                     let before = known.get(&topic).and_then(|it| it.get(&remote));
                     let was_healthy =
-                        before.is_some_and(|it| !it.snapshot(&topic, &remote).needs_operator);
+                        before.is_some_and(|it| !it.snapshot(&topic, &remote, None).needs_operator);
                     (
                         remote,
                         ReplicationRecord { cursor: cursor.clone(), was_healthy, ..<_>::default() },
@@ -208,7 +208,7 @@ impl Survey {
             let key = (topic.clone(), remote.clone());
             let has_seen_gap = self.gaps.lock().contains(&key);
             if let Some(gap) = it.gap.as_ref().filter(|_| is_free && !has_seen_gap) {
-                tracing::warn!(topic = &**topic, remote, "{}", gap.text);
+                tracing::warn!(topic = &**topic, remote, "{}", gap.finding.detail);
                 super::pulsar::count_gap(gap.blocks);
                 self.gaps.lock().insert(key);
             } else if it.gap.is_none() && it.cursor.error.is_none() {
@@ -268,7 +268,7 @@ impl Survey {
             }
             metrics.set_stored(record.cursor.backlog, record.quarantine.len());
             let unattended = Unattended { record, metrics, ledger: ledger.clone() };
-            let Snapshot { state, reason, .. } = unattended.snapshot(&topic, &remote);
+            let Snapshot { state, reason, .. } = unattended.snapshot(&topic, &remote, None);
             unattended.metrics.set_state(state, reason);
             remotes.insert(remote, unattended);
         }
@@ -284,10 +284,10 @@ impl Survey {
         standbys
     }
 
-    pub(super) fn snapshots(&self) -> Vec<Snapshot> {
+    pub(super) fn snapshots(&self, address: Option<&str>) -> Vec<Snapshot> {
         let all = self.unattended.lock();
         let of_topic = |(topic, remotes): (&Arc<str>, &BTreeMap<String, Unattended>)| {
-            Vec::from_iter(remotes.iter().map(|(remote, it)| it.snapshot(topic, remote)))
+            Vec::from_iter(remotes.iter().map(|(remote, it)| it.snapshot(topic, remote, address)))
         };
         all.iter().flat_map(of_topic).collect()
     }
@@ -314,13 +314,13 @@ impl Survey {
 }
 
 impl Unattended {
-    fn snapshot(&self, topic: &Arc<str>, remote: &str) -> Snapshot {
+    fn snapshot(&self, topic: &Arc<str>, remote: &str, address: Option<&str>) -> Snapshot {
         let (mut record, backlog) = (self.record.clone(), self.metrics.last_backlog());
         // An open topic may have grown since the survey.
         if self.ledger.is_some() {
             record.cursor.backlog = record.cursor.backlog.map(|it| it.max(backlog.entries));
         }
-        let subject = Subject { topic, remote, address: None, has_rules: true };
+        let subject = Subject { topic, remote, address, has_rules: true };
         let snapshot =
             Snapshot::of((topic.clone(), remote.into()), assess(subject, &record, None), backlog);
         Snapshot { quarantine: record.quarantine.len(), ..snapshot }

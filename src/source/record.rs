@@ -8,6 +8,7 @@ use georepl_replicator::Reason;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, ErrorKind};
+use crate::finding::{Finding, Remedy};
 pub(crate) use crate::region::now_ms;
 
 /// A stop's text quotes the remote, and a topic's metadata must stay small.
@@ -55,6 +56,8 @@ pub(crate) struct ReplicationRecord {
     /// An operator's change is in no daemon's log or counter yet.
     pub(crate) has_unreported: bool,
     pub(crate) options: super::RunOptions,
+    /// Where a region has last reached the remote.
+    pub(crate) remote_address: Option<String>,
     pub(crate) paused_for: Option<Duration>,
     pub(crate) stop: Option<Stop>,
     /// The process that is connected to a Pulsar source's anchor, or the region's other daemon.
@@ -66,21 +69,20 @@ pub(crate) struct ReplicationRecord {
     /// Why the subscriptions, the schemas or the policies were not copied. Those of kind `Unreachable` may pass.
     pub(crate) sync_problems: Vec<Error>,
     /// The entries that the remote or the source has lost, until an operator resolves that.
-    pub(crate) loss: Option<String>,
+    pub(crate) loss: Option<Finding>,
     /// Another topic has shown that the remote has lost data, and this one has had no handshake since.
     pub(crate) is_unchecked: bool,
     /// The cursor has not reached the end of its restore.
     pub(crate) is_restoring: bool,
     /// The last run has restored a region that replaces none.
     pub(crate) is_spare: bool,
-    /// The remote of a region has lost entries, and no failback is blocked.
-    pub(crate) can_resend: bool,
+
     /// How many the remote has lost.
     pub(crate) lost_entries: u64,
     /// The entries of the backlog that the remote has already, after a seek back.
     pub(crate) resent: u64,
     /// Which lost entries cannot be resent, and why a failback blocks.
-    pub(crate) notes: Vec<String>,
+    pub(crate) notes: Vec<Finding>,
     pub(crate) quarantine: BTreeMap<Position, Kept>,
     #[cfg(feature = "pulsar")]
     pub(crate) subscriptions: Vec<georepl_replicator::pulsar::failover::Failover>,
@@ -113,9 +115,14 @@ pub(crate) struct Stop {
 /// region, messages that its restore lacked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Gap {
-    /// With the command that accepts it.
-    pub(crate) text: String,
+    pub(crate) finding: Box<Finding>,
     pub(crate) blocks: bool,
+}
+
+impl Gap {
+    pub(crate) fn new(finding: Finding, blocks: bool) -> Self {
+        Self { finding: Box::new(finding.remedy(Remedy::AcceptGap)), blocks }
+    }
 }
 
 /// A cluster that replicates to one of a region's topics.
@@ -131,9 +138,10 @@ pub struct Arrival {
 }
 
 /// The entries that the remote has lost, until an operator seeks.
-pub(crate) fn remote_loss(progress: &Progress) -> Option<String> {
+pub(crate) fn remote_loss(progress: &Progress) -> Option<Finding> {
     let (loss, last_published) = progress.loss.zip(progress.last_published)?;
-    Some(Reason::RemoteBehind { watermark: loss.left, last_published }.to_string())
+    let reason = Reason::RemoteBehind { watermark: loss.left, last_published };
+    Some(Finding::with_figures(reason.name(), reason))
 }
 
 pub(crate) fn never_replicated(topic: &str, remote: &str) -> Error {

@@ -84,14 +84,18 @@ impl RunOptions {
         progress.others.extend(names.map(|name| (name, 1)));
     }
 
-    /// The options of `replicate` that repeat them, quoted for a shell. Each follows a space.
-    pub(crate) fn arguments(&self, topic: &str) -> String {
+    /// The options of `replicate` that repeat them. The topics of a renamed namespace get the same ones.
+    pub(crate) fn arguments(&self, topic: &str) -> Vec<String> {
         let mut words = Vec::new();
         if let Some(there) = self.topic.as_deref().filter(|there| *there != topic) {
-            let [from, to] = match [topic, there].map(|it| it.rsplit_once("-partition-")) {
-                [Some((from, index)), Some((to, same))] if index == same => [from, to],
-                _ => [topic, there],
-            };
+            let without_common =
+                |separator| match [topic, there].map(|it| it.rsplit_once(separator)) {
+                    [Some((from, end)), Some((to, same))] if end == same => Some([from, to]),
+                    _ => None,
+                };
+            let [from, to] = without_common("/")
+                .or_else(|| without_common("-partition-"))
+                .unwrap_or([topic, there]);
             words.extend(["--map".to_owned(), format!("{from}={to}")]);
         }
         for glob in &self.subscriptions {
@@ -107,8 +111,7 @@ impl RunOptions {
             (self.restores || self.was_restore, "--restore"),
         ];
         words.extend(flags.into_iter().filter(|it| it.0).map(|it| it.1.to_owned()));
-        let quote = |word: &String| format!(" {}", shlex::try_quote(word).unwrap_or_default());
-        words.iter().map(quote).collect()
+        words
     }
 }
 
@@ -117,13 +120,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stored_options_become_arguments_that_a_shell_takes_as_text() {
+    fn stored_options_become_arguments() {
         let stored = r#"{"restore.unfinished":1,"run.forward":1,"run.subscription/a $(b)*":1,"run.topic/persistent://c/d/t-partition-2":1}"#;
         let stored = Progress::from_properties(serde_json::from_str(stored).unwrap()).unwrap();
         let options = RunOptions::of(&stored);
         assert_eq!(
             options.arguments("persistent://a/b/t-partition-2"),
-            " --map 'persistent://a/b/t=persistent://c/d/t' --subscription 'a $(b)*' --forward --restore"
+            [
+                "--map",
+                "persistent://a/b=persistent://c/d",
+                "--subscription",
+                "a $(b)*",
+                "--forward",
+                "--restore"
+            ]
+        );
+        assert_eq!(
+            options.arguments("persistent://a/b/u-partition-2")[1],
+            "persistent://a/b/u=persistent://c/d/t"
         );
         let mut written = Progress::default();
         options.write(&mut written);

@@ -203,7 +203,7 @@ fn topic_that_fails_keeps_no_other_from_being_replicated_to_the_end() {
             assert_eq!(words(&consumed).0, "one\n", "{broken}: {topic}");
         }
         let people = words(&run(&[&replicate[..], &topics].concat())).0;
-        assert!(people.contains("payments is not replicated: "), "{broken}: {people}");
+        assert!(people.contains("payments to east: not replicated: "), "{broken}: {people}");
     }
 }
 

@@ -315,8 +315,7 @@ fn remote_that_did_not_open_is_named_when_nothing_runs() {
     assert_eq!(run(&elsewhere).status.code(), Some(1));
     let clear = ["clear", "orders", "--remote", "east.nowhere"];
     let said = words(&site.on_west(&["why"])).0;
-    let forget =
-        "dismiss this with georepl clear persistent://public/default/orders --remote east.nowhere";
+    let forget = "skip the backlog, run\n    georepl clear persistent://public/default/orders --remote east.nowhere";
     assert!(said.contains(forget), "{said}");
     assert_refused(&site.on_west(&clear), 4, "pass --yes");
     assert_ok(&site.on_west(&[&clear[..], &["--yes"]].concat()));
@@ -341,7 +340,7 @@ fn topics_that_are_not_there_are_named_and_keep_no_other_from_its_end() {
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     let people = words(&output).0;
     for missing in ["nothing", "nowhere"] {
-        let named = format!("{missing} is not replicated: there is no topic");
+        let named = format!("{missing} to east: not replicated: there is no topic");
         assert!(people.contains(&named), "{people}");
     }
     assert_eq!(Site::consumed(&site.east), ["one"]);

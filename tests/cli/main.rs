@@ -14,6 +14,7 @@ mod peers;
 mod region_paths;
 mod regions;
 mod remotes;
+mod reports;
 mod retention_quarantine;
 mod site;
 mod stop_reasons;

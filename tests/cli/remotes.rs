@@ -93,7 +93,8 @@ fn pause_survives_the_process_and_shows_in_status_and_why() {
     publish(&site, "other");
     let all = report(&replicate(&site, &["--all", "--json"]));
     assert_eq!([&all["topics"][0]["backlog"], &all["topics"][1]["published"]], [1, 1]);
-    for (command, text) in [("status", "1, paused"), ("why", "1 entry behind: an operator paused")]
+    for (command, text) in
+        [("status", "east, paused"), ("why", "1 entry behind: an operator paused")]
     {
         let output = site.on_west(&[command]);
         assert_ok(&output);

@@ -215,7 +215,9 @@ fn released_entry_is_sent_although_nothing_else_is_to_do_and_told_of_until_then(
         assert_eq!((&status["entries"], &status["first"]), (&json!(1), &json!(at)));
         assert_eq!(status, why);
         let said = words(&site.on_west(&["why"])).0;
-        let hint = format!("1 entry is in quarantine: {at}; see georepl quarantine list");
+        let hint = format!(
+            "1 entry in quarantine, starting at {at}\n  to list them, run\n    georepl quarantine list"
+        );
         assert!(said.contains(&hint), "{said}");
 
         site.replicate();

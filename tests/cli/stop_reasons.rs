@@ -92,8 +92,8 @@ fn remote_that_lost_data_is_still_named_when_no_replicator_runs() {
     assert!(stopped.contains("the remote lost data") && stopped.contains("seek"), "{stopped}");
     for part in [
         "no replicator is running; the last one stopped ",
-        &format!(" ago: {stopped}; run georepl replicate"),
-        &format!("--from {} --to <address of east> persistent://public/default/orders", site.west),
+        &format!(" ago: {stopped}\n  to send the lost entries again"),
+        &format!("--from {} --to {} persistent://public/default/orders", site.west, site.east),
     ] {
         assert!(said.contains(part), "{part}: {said}");
     }
@@ -103,7 +103,7 @@ fn remote_that_lost_data_is_still_named_when_no_replicator_runs() {
     let (code, link, said) = why(&site);
     assert_eq!((code, &link["stopped"], &link["backlog"]), (Some(1), &Value::Null, &3.into()));
     assert!(
-        said.contains("3 entries behind: no replicator is running; run georepl replicate"),
+        said.contains("3 entries behind: no replicator is running\n  to replicate, run\n"),
         "{said}"
     );
     site.replicate();

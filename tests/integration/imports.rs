@@ -7,9 +7,9 @@ use std::fs;
 use std::path::Path;
 
 /// A module may import only from those before it.
-const LAYERS: [&str; 12] = [
-    "error", "pattern", "region", "peer", "source", "manager", "config", "admin", "control",
-    "http", "daemon", "cli",
+const LAYERS: [&str; 13] = [
+    "finding", "error", "pattern", "region", "peer", "source", "manager", "config", "admin",
+    "control", "http", "daemon", "cli",
 ];
 const PULSAR_LAYERS: [&str; 8] =
     ["wire", "client", "read", "remote", "source", "failover", "checks", "policies"];

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::{Reason, Why, counted};
+use super::{Reason, Why, write_backlog};
 
 /// What a replicator waits for, where its [`Reason`](super::Reason) is only the nearest match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -94,7 +94,7 @@ impl fmt::Display for Diagnosis {
             }
             return self.loss.iter().try_for_each(|loss| write!(f, "; {loss}"));
         };
-        let behind = counted(self.why.backlog, "entry", "entries");
-        write!(f, "{behind} behind: {cause}, for {:.1} s; {wake_up}", self.why.since.as_secs_f64())
+        write_backlog(f, self.why.backlog)?;
+        write!(f, "{cause}, for {:.1} s; {wake_up}", self.why.since.as_secs_f64())
     }
 }

@@ -11,13 +11,15 @@ use super::facts::{Facts, RemoteTopic};
 use super::report::CutoverOptions;
 use super::run::{Run, Started, recorded_flags};
 use crate::error::{Cause, Error, ErrorKind};
-use crate::manager::assess::Reason;
+use crate::finding::Finding;
+use crate::manager::assess::{Reason, paused, variant_of};
 use crate::manager::{Options, Replication};
 use crate::source::RunOptions;
 use crate::source::pulsar::{Anchor, Obstacle};
 
 /// A replication that has made no progress for so long does not get to the end.
 const STALL_TIME: Duration = Duration::from_secs(30);
+const STALLED: &str = "the replication has stalled";
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Run<'_> {
@@ -27,7 +29,7 @@ impl Run<'_> {
         &self,
         facts: &Facts,
         mut anchor: Option<AnchorState>,
-    ) -> Result<(Option<AnchorState>, Option<String>), Error> {
+    ) -> Result<(Option<AnchorState>, Option<Finding>), Error> {
         let topic = &facts.topic;
         let mut moved = (None, Instant::now());
         let flags = self.flags_of(topic);
@@ -65,9 +67,13 @@ impl Run<'_> {
                 return match copied {
                     Ok(()) => Ok((anchor, None)),
                     Err(error) if error.is_transient() => Err(error.into()),
-                    Err(error) => {
-                        Ok((anchor, Some(format!("cannot copy the topic's schemas: {error}"))))
-                    }
+                    Err(error) => Ok((
+                        anchor,
+                        Some(
+                            Finding::new("failed", error)
+                                .context("cannot copy the topic's schemas"),
+                        ),
+                    )),
                 };
             }
             if moved.0 != Some(it.place) {
@@ -104,7 +110,7 @@ impl Run<'_> {
         &self,
         facts: &Facts,
         mut anchor: Option<AnchorState>,
-    ) -> Result<(Option<AnchorState>, Option<String>), Error> {
+    ) -> Result<(Option<AnchorState>, Option<Finding>), Error> {
         let (first, start) = (anchor.as_ref().map(|it| it.place), Instant::now());
         while let Some(it) = &anchor {
             let stored = Anchor::stored(it);
@@ -118,8 +124,9 @@ impl Run<'_> {
                 break;
             }
             if start.elapsed() > STALL_TIME {
-                let cause = stall(facts, &stored)
-                    .unwrap_or_else(|| "the running replication makes no progress".into());
+                let cause = stall(facts, &stored).unwrap_or_else(|| {
+                    Finding::new("failed", "the running replication makes no progress")
+                });
                 return Ok((anchor, Some(cause)));
             }
             sleep(POLL_INTERVAL).await;
@@ -191,17 +198,20 @@ impl Run<'_> {
     }
 }
 
-fn stall(facts: &Facts, anchor: &Anchor) -> Option<String> {
+fn stall(facts: &Facts, anchor: &Anchor) -> Option<Finding> {
     let cause = match anchor.obstacle(&facts.remote_topic) {
-        Some(Obstacle::Paused) => "it is paused".to_owned(),
-        _ => anchor.notes.stall()?.why,
+        Some(Obstacle::Paused) => paused(),
+        _ => anchor
+            .notes
+            .stall()
+            .map(|it| Finding::new("failed", &it.why).variant(variant_of(&it)))?,
     };
-    Some(format!("the replication has stalled: {cause}"))
+    Some(cause.context(STALLED))
 }
 
 enum End {
     Finished {
-        failure: Option<String>,
+        failure: Option<Finding>,
     },
     /// Another process has connected to the anchor.
     Displaced,
@@ -217,11 +227,12 @@ async fn drain(replication: &Replication, options: &CutoverOptions) -> End {
             progress.published.saturating_sub(std::mem::replace(&mut reported, progress.published));
         options.progress.send_modify(|it| it.copied += new);
         if let Ok(drained) = drained {
-            let failure = replication.finished().await.failed;
+            let last = replication.finished().await;
+            let failure = last.failed.and(last.finding).map(|it| *it);
             return match replication.failure_cause() {
                 Some(Cause::Standby) => End::Displaced,
                 _ => End::Finished {
-                    failure: failure.or_else(|| drained.err().map(|it| it.to_string())),
+                    failure: failure.or_else(|| drained.err().map(|it| it.finding())),
                 },
             };
         }
@@ -240,8 +251,10 @@ async fn drain(replication: &Replication, options: &CutoverOptions) -> End {
         } else if moved.1.elapsed() > STALL_TIME {
             replication.stop();
             replication.finished().await;
-            let failure = Some(format!("the replication has stalled: {}", progress.why));
-            return End::Finished { failure };
+            let cause = progress
+                .finding
+                .map_or_else(|| Finding::with_figures("stalled", progress.why), |it| *it);
+            return End::Finished { failure: Some(cause.context(STALLED)) };
         }
     }
 }

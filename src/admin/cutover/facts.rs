@@ -8,6 +8,7 @@ use georepl_replicator::pulsar::failover::{Clients, Departure, Positions, Usage,
 use georepl_replicator::verify::Report;
 
 use crate::error::Error;
+use crate::finding::Finding;
 use crate::manager::pulsar::Handover;
 use crate::source::pulsar::ORIGIN;
 
@@ -109,14 +110,14 @@ pub(super) enum RemoteTopic {
 #[derive(Clone, Default)]
 pub(super) struct Replication {
     pub(super) anchor: Option<Anchor>,
-    pub(super) failure: Option<String>,
+    pub(super) failure: Option<Finding>,
 }
 
 #[derive(Clone)]
 pub(super) struct Anchor {
     pub(super) place: Place,
     pub(super) backlog: u64,
-    pub(super) gap: Option<String>,
+    pub(super) gap: Option<Finding>,
     /// It has left out entries that came from other clusters.
     pub(super) has_filtered: bool,
     /// A replication that outlasts the cut-over is connected, and reports no obstacle.

@@ -264,11 +264,11 @@ impl Run<'_> {
             true => (anchor, None),
             false => self.catch_up(facts, anchor).await?,
         };
-        let link = (&*facts.topic, self.remote.name());
+
         let summary = anchor.as_ref().map(|anchor| Anchor {
             place: anchor.place,
             backlog: anchor.backlog,
-            gap: anchor.gap.map(|gap| describe_gap(gap, link).text),
+            gap: anchor.gap.map(|gap| *describe_gap(gap).finding),
             has_filtered: Notes::parse(&anchor.notes).has_filtered,
             is_running: self.is_running(facts, anchor),
         });

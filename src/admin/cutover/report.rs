@@ -6,6 +6,8 @@ use georepl_replicator::pulsar::policies::PolicyFinding;
 use georepl_replicator::verify::Report;
 use serde::{Deserialize, Serialize};
 
+use crate::finding::{Finding, Remedy};
+
 /// How [`Admin::cutover`](crate::Admin::cutover) runs. Start from the default and assign fields.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
@@ -108,6 +110,11 @@ pub struct Blocker {
     pub remedy: String,
     /// Whether its reason is accepted.
     pub accepted: bool,
+    /// Blockers of one reason and variant differ only in their figures and clients.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) variant: Option<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) remedies: Vec<Remedy>,
 }
 
 /// What was found for one topic or partition.
@@ -270,6 +277,32 @@ impl Blocker {
     pub(super) fn new(reason: BlockerReason, topic: Option<&str>, detail: impl ToString) -> Self {
         let (topic, detail, remedy) =
             (topic.map(Into::into), detail.to_string(), reason.remedy().into());
-        Self { reason, topic, subscription: None, detail, remedy, accepted: false }
+        Self {
+            reason,
+            topic,
+            subscription: None,
+            detail,
+            remedy,
+            accepted: false,
+            variant: None,
+            remedies: Vec::new(),
+        }
+    }
+
+    pub(super) fn variant(self, variant: &str) -> Self {
+        Self { variant: Some(variant.into()), ..self }
+    }
+
+    pub(super) fn subscription(self, name: &str) -> Self {
+        Self { subscription: Some(name.into()), ..self }
+    }
+
+    pub(crate) fn finding(&self) -> Finding {
+        let mut finding =
+            Finding::new(self.reason.name(), &self.detail).topic(self.topic.as_deref());
+        finding.subject.subscription.clone_from(&self.subscription);
+        finding.cause.variant.clone_from(&self.variant);
+        finding.remedies.extend(self.remedies.iter().filter(|_| !self.accepted).cloned());
+        finding
     }
 }

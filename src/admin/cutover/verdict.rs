@@ -8,6 +8,7 @@ use wildmatch::WildMatch;
 use super::facts::{Exclusion, Facts, RemoteTopic, Replication, Survey};
 use super::report::{Blocker, BlockerReason as Reason, PartitionEvidence, SubscriptionEvidence};
 use crate::error::ErrorKind;
+use crate::finding::{Finding, counted, root};
 use crate::manager::pulsar::{Handover, Shortfall};
 
 /// What the operator has asked for.
@@ -90,7 +91,8 @@ pub(super) fn applications(topic: &str, survey: &Survey, request: Request<'_>) -
         {
             found.push(Blocker {
                 subscription: subscription.cloned(),
-                ..Blocker::new(reason, Some(topic), detail)
+                // One client stands for those of a topic and a subscription.
+                ..Blocker::new(reason, Some(topic), detail).variant(root(topic))
             });
         }
     };
@@ -202,7 +204,11 @@ impl Judge<'_> {
         for (name, consumer) in consumers {
             if name == subscription {
                 let detail = format!("{consumer} is connected to the remote");
-                self.block_subscription(name, Reason::ConsumerConnected, detail);
+                self.add(
+                    self.blocker(Reason::ConsumerConnected, detail)
+                        .subscription(name)
+                        .variant("remote"),
+                );
             }
         }
     }
@@ -250,10 +256,8 @@ impl Judge<'_> {
     fn replication(&mut self) {
         let Some(Replication { anchor, failure }) = &self.facts.replication else { return };
         let Some(anchor) = anchor else {
-            return self.block(
-                Reason::NotCopied,
-                failure.as_deref().unwrap_or("it was never replicated; run replicate first"),
-            );
+            let never = Finding::new("failed", "it was never replicated; run replicate first");
+            return self.block_for(Reason::NotCopied, failure.as_ref().unwrap_or(&never));
         };
         self.verdict.evidence.replicated = Some(anchor.place.to_string());
         self.verdict.evidence.in_flight = anchor.backlog;
@@ -273,7 +277,7 @@ impl Judge<'_> {
             }
         }
         if let Some(gap) = &anchor.gap {
-            self.block(Reason::Gap, gap);
+            self.block_for(Reason::Gap, gap);
         }
         let may_be_behind = self.facts.is_live()
             && (self.request.is_dry || self.facts.source.clients.transactions > 0);
@@ -281,8 +285,11 @@ impl Judge<'_> {
             self.warn("no replication is running, so cutover has to copy the rest itself");
         }
         if !self.facts.is_copied() && !may_be_behind {
-            let behind = format!("{} entries are not replicated", anchor.backlog);
-            self.block(Reason::NotCopied, failure.as_ref().unwrap_or(&behind));
+            let behind = format!("{} not replicated", counted(anchor.backlog, "entry"));
+            match failure {
+                Some(failure) => self.block_for(Reason::NotCopied, failure),
+                None => self.add(self.blocker(Reason::NotCopied, behind).variant("backlog")),
+            }
         }
         if let Some(loss) = &self.facts.lost_copies {
             self.block(Reason::Differs, loss);
@@ -356,15 +363,18 @@ impl Judge<'_> {
                     "{lost}, and has acknowledged {would_skip} of them; unless its consumer has moved, \
                      reset it there to the earliest message, and unload the topic"
                 );
-                self.block_subscription(name, Reason::WouldLose, detail);
-            }
-            Some(Shortfall::Missing(_)) => {
-                self.block_subscription(
-                    name,
-                    Reason::WouldLose,
-                    cost.problem.as_ref().unwrap_or(&lost),
+                self.add(
+                    self.blocker(Reason::WouldLose, detail)
+                        .subscription(name)
+                        .variant("acknowledged"),
                 );
             }
+            Some(Shortfall::Missing(_)) => match &cost.problem {
+                Some(problem) => self.block_subscription(name, Reason::WouldLose, problem),
+                None => self.add(
+                    self.blocker(Reason::WouldLose, lost).subscription(name).variant("missing"),
+                ),
+            },
             Some(Shortfall::Unchecked(problem)) => {
                 // A dry run creates no subscription.
                 self.verdict.lacks_subscription |= self.request.is_dry;
@@ -381,7 +391,9 @@ impl Judge<'_> {
             if self.request.is_dry && !self.facts.is_live() {
                 detail += "; a run without --dry-run carries most acknowledgements";
             }
-            self.block_subscription(name, Reason::WouldRepeat, detail);
+            self.add(
+                self.blocker(Reason::WouldRepeat, detail).subscription(name).variant("entries"),
+            );
         }
         let would_repeat =
             would_repeat + settled.repeated_batches + settled.history + settled.strays;
@@ -393,7 +405,7 @@ impl Judge<'_> {
     /// What the remote would deliver otherwise although it has the same entries in the backlog.
     fn messages(&mut self, name: &str, settled: &Settled) {
         let Settled { repeated_batches, history, strays, .. } = *settled;
-        let mut repeats = Vec::from_iter(settled.exceeded_limit.clone());
+        let mut repeats = Vec::from_iter(settled.exceeded_limit.clone().map(|it| ("limit", it)));
         if repeated_batches > 0 {
             let remedy = match self.request.is_dry {
                 true => "a run without --dry-run carries those acknowledgements",
@@ -402,16 +414,16 @@ impl Judge<'_> {
                      acknowledgmentAtBatchIndexLevelEnabled=true set in the remote's brokers"
                 }
             };
-            repeats.push(format!(
+            repeats.push(("batches", format!(
                 "the remote would deliver {repeated_batches} batches with their acknowledged messages; {remedy}"
-            ));
+            )));
         }
         if history > 0 {
-            repeats.push(format!(
+            repeats.push(("history", format!(
                 "the remote would deliver {history} entries of the compacted history, which the source \
                  delivers only with readCompacted; accept this for such a consumer, or let it \
                  acknowledge one more message at the source"
-            ));
+            )));
         }
         // The last pass compacts, and a running consumer leaves the start of a ledger.
         let is_last = !self.facts.is_live();
@@ -420,17 +432,18 @@ impl Judge<'_> {
         if settled.is_compacted_unevenly && !is_last {
             self.warn("the switch has to compact it; without a compactionThreshold, compact the source after its producers have stopped");
         } else if settled.is_compacted_unevenly {
-            repeats.push(
+            repeats.push(("compaction", 
                 "only one cluster has compacted a part of its backlog, so readCompacted would deliver \
                  other values; run pulsar-admin topics compact at the source".into(),
-            );
+            ));
         }
         if settled.replays_unevenly && settled.has_read_history && is_at_rest {
-            repeats.push(
+            repeats.push((
+                "replay",
                 "with readCompacted, the remote would deliver the compacted history again; let it \
                  acknowledge one more message at the source"
                     .into(),
-            );
+            ));
         } else if settled.replays_unevenly {
             self.warn(format!(
                 "only one cluster has the subscription {name} at the start of a ledger, where \
@@ -438,13 +451,13 @@ impl Judge<'_> {
             ));
         }
         if strays > 0 {
-            repeats.push(format!(
+            repeats.push(("strays", format!(
                 "the remote would also deliver {strays} earlier entries that the source does not have, \
                  and that it may have consumed there; skip them at the remote unless they are new to it"
-            ));
+            )));
         }
-        for detail in repeats {
-            self.block_subscription(name, Reason::WouldRepeat, detail);
+        for (variant, detail) in repeats {
+            self.add(self.blocker(Reason::WouldRepeat, detail).subscription(name).variant(variant));
         }
         if let Some(cause) = &settled.unread_batches {
             let detail = format!("cannot compare its partly acknowledged batches: {cause}");
@@ -460,25 +473,24 @@ impl Judge<'_> {
                 "with readCompacted, only one cluster would deliver {messages} messages without a key; \
                  give the remote's brokers the source's topicCompactionRetainNullKey"
             );
-            self.block(Reason::Differs, detail);
+            self.add(self.blocker(Reason::Differs, detail).variant("keyless"));
         }
         if let keys @ 1.. = self.facts.compacted_view.keys {
-            self.block(
-                Reason::Differs,
-                format!("a table view at the remote would differ in {keys} keys"),
-            );
+            let detail = format!("a table view at the remote would differ in {keys} keys");
+            self.add(self.blocker(Reason::Differs, detail).variant("keys"));
         }
         if let Some(report) = &self.facts.comparison {
             if let faults @ 1.. = report.faults() {
                 let Request { source, remote, .. } = self.request;
                 let first = report.findings.first().map(|it| it.describe(source, remote));
                 let detail = format!("{faults} entries differ: {}", first.unwrap_or_default());
-                self.block(Reason::Differs, detail);
+                self.add(self.blocker(Reason::Differs, detail).variant("entries"));
             }
             if self.request.is_full
                 && let trimmed @ 1.. = report.trimmed_at_remote
             {
-                self.block(Reason::Trimmed, format!("the remote no longer has {trimmed} entries"));
+                let detail = format!("the remote no longer has {}", counted(trimmed, "entry"));
+                self.add(self.blocker(Reason::Trimmed, detail).variant("entries"));
             }
         }
         for difference in &self.facts.differences {
@@ -520,7 +532,7 @@ impl Judge<'_> {
             }
             (Some(error), _) => self.block(Reason::Unchecked, error),
             (None, Some(Replication { failure: Some(failure), .. })) if !is_named => {
-                self.block(Reason::NotCopied, failure);
+                self.block_for(Reason::NotCopied, failure);
             }
             (None, _) => {}
         }
@@ -545,13 +557,21 @@ impl Judge<'_> {
         }
     }
 
+    fn blocker(&self, reason: Reason, detail: impl ToString) -> Blocker {
+        Blocker::new(reason, Some(&self.facts.topic), detail)
+    }
+
     fn block(&mut self, reason: Reason, detail: impl ToString) {
-        self.add(Blocker::new(reason, Some(&self.facts.topic), detail));
+        self.add(self.blocker(reason, detail));
+    }
+
+    fn block_for(&mut self, reason: Reason, finding: &Finding) {
+        let Finding { detail, cause, remedies, .. } = finding.clone();
+        self.add(Blocker { variant: cause.variant, remedies, ..self.blocker(reason, detail) });
     }
 
     fn block_subscription(&mut self, name: &str, reason: Reason, detail: impl ToString) {
-        let blocker = Blocker::new(reason, Some(&self.facts.topic), detail);
-        self.add(Blocker { subscription: Some(name.into()), ..blocker });
+        self.add(self.blocker(reason, detail).subscription(name));
     }
 
     fn add(&mut self, blocker: Blocker) {

@@ -1,12 +1,10 @@
 //! A cut-over that starts while the applications run. Live passes keep up with them, so that the last pass has
 //! little to read.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::FutureExt;
 use georepl_replicator::pulsar::failover::Subscriptions;
-use georepl_replicator::pulsar::partition_of;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Found;
@@ -15,6 +13,7 @@ use super::report::{Blocker, BlockerReason};
 use super::run::Run;
 use crate::admin::Admin;
 use crate::error::Error;
+use crate::finding::group;
 
 /// A pass of this length leaves little for the next one.
 const SHORT_PASS: Duration = Duration::from_secs(5);
@@ -136,19 +135,8 @@ impl Admin {
 
 fn show_clients(run: &Run<'_>) {
     let attendance = run.attendance.lock();
-    let mut groups = BTreeMap::new();
-    for client in attendance.clients() {
-        let partition = client.topic.as_deref().unwrap_or_default();
-        let topic = partition_of(partition).map_or(partition, |(topic, _)| topic);
-        groups.entry((topic, &client.subscription)).or_insert(&client.detail);
-    }
-    let mut connected = Vec::new();
-    for ((topic, subscription), detail) in groups.into_iter().take(SHOWN_CLIENTS) {
-        connected.push(match subscription {
-            Some(name) => format!("{topic}, subscription {name}: {detail}"),
-            None => format!("{topic}, producers: {detail}"),
-        });
-    }
+    let clients = Vec::from_iter(attendance.clients().map(Blocker::finding));
+    let connected = group(&clients).iter().flat_map(|it| it.lines(SHOWN_CLIENTS)).collect();
     run.options.progress.send_modify(|progress| {
         progress.connections = attendance.clients().count();
         progress.connected = connected;

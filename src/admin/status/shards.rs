@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::TopicStatus;
+use crate::finding::counted;
 use crate::manager::shard::{Assignment, Shard};
 
 /// Marks them, and returns a warning for each shard. `own` has this process's anchor names.
@@ -52,9 +53,9 @@ pub(super) fn mark_unowned(
         }
     }
     let describe = |((remote, shard), topics): ((String, Shard), Vec<String>)| {
-        let (count, first) = (topics.len(), &topics[0]);
+        let (count, first) = (counted(topics.len(), "partition"), &topics[0]);
         format!(
-            "no process replicates {count} partitions of shard {shard} to {remote}, such as {first}; start \
+            "no process replicates {count} of shard {shard} to {remote}, such as {first}; start \
              that shard, or check its selection"
         )
     };

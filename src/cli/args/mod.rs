@@ -30,7 +30,7 @@ pub(crate) use self::ledger::{EntryForm, LedgerCommand};
 pub(crate) use self::names::expand;
 pub(crate) use self::peer::ListenArgs;
 pub(crate) use self::quarantine::{QuarantineCommand, QuarantinedEntry};
-pub(crate) use self::region::{BookieCommand, CheckArgs, RegionCommand, ReplicateArgs};
+pub(crate) use self::region::{BookieCommand, CheckArgs, RegionCommand, ReplicateArgs, WhyArgs};
 pub(crate) use self::remote::{PauseArgs, RemoteCommand};
 pub(crate) use self::run::{ReloadArgs, RunArgs};
 pub(crate) use self::topic::{OneTopic, TopicCommand};

@@ -217,20 +217,7 @@ Examples:
 Examples:
   georepl why --region data/west
   georepl why --region data/west orders --json")]
-    Why {
-        #[command(flatten)]
-        at: RegionArg,
-        /// Show each partition, instead of one line for those that are alike
-        #[arg(long)]
-        verbose: bool,
-        /// Topics to explain [default: all]
-        #[arg(value_name = "TOPIC", value_parser = topic)]
-        topics: Vec<String>,
-        #[command(flatten)]
-        matching: MatchArg,
-        #[command(flatten)]
-        output: Output,
-    },
+    Why(WhyArgs),
     /// Print topic internals as JSON, like `pulsar-admin topics stats-internal`.
     ///
     /// Without a topic, prints an object with one field per topic. A topic that does not open has
@@ -377,6 +364,26 @@ pub(crate) struct ReplicateArgs {
     pub(crate) bookies: Box<BookieArgs>,
     #[command(flatten)]
     pub(crate) settings: Box<SettingsArgs>,
+    /// Show each partition and each finding, instead of the totals and the worst
+    #[arg(long)]
+    pub(crate) verbose: bool,
+
+    #[command(flatten)]
+    pub(crate) output: Output,
+}
+
+#[derive(Args)]
+pub(crate) struct WhyArgs {
+    #[command(flatten)]
+    pub(crate) at: RegionArg,
+    /// Show each partition, instead of one line for those that are alike
+    #[arg(long)]
+    pub(crate) verbose: bool,
+    /// Topics to explain [default: all]
+    #[arg(value_name = "TOPIC", value_parser = topic)]
+    pub(crate) topics: Vec<String>,
+    #[command(flatten)]
+    pub(crate) matching: MatchArg,
     #[command(flatten)]
     pub(crate) output: Output,
 }

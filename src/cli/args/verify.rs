@@ -35,6 +35,9 @@ pub(crate) struct VerifyArgs {
     pub(crate) bookies: Box<BookieArgs>,
     #[command(flatten)]
     pub(crate) map: MapArg,
+    /// Show each partition and each finding, instead of the totals and the worst
+    #[arg(long)]
+    pub(crate) verbose: bool,
     #[command(flatten)]
     pub(crate) output: Output,
 }

@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 use std::time::{Duration, SystemTime};
 
+use georepl::__private::counted;
 use georepl::Absent;
 use indicatif::{HumanBytes, HumanDuration, ProgressBar, ProgressFinish, ProgressStyle};
 use serde::de::DeserializeOwned;
@@ -179,17 +180,21 @@ fn bookies(out: &mut dyn Write, bookies: &Vec<ListedBookie>) -> io::Result<Healt
 
 fn repaired(out: &mut dyn Write, report: &RepairReport) -> io::Result<Health> {
     let (ledgers, bytes) = (report.repaired.len(), HumanBytes(report.bytes_copied));
-    writeln!(out, "repaired {ledgers} ledgers and copied {bytes}")?;
+    writeln!(out, "repaired {} and copied {bytes}", counted(ledgers, "ledger"))?;
     blocked(out, report)
 }
 
 fn decommissioned(out: &mut dyn Write, report: &RepairReport) -> io::Result<Health> {
     let (ledgers, bytes) = (report.repaired.len(), HumanBytes(report.bytes_copied));
     if report.dry_run {
-        writeln!(out, "would move {ledgers} ledgers off the bookie; nothing was changed")?;
+        writeln!(
+            out,
+            "would move {} off the bookie; nothing was changed",
+            counted(ledgers, "ledger")
+        )?;
         return blocked(out, report);
     }
-    writeln!(out, "moved {ledgers} ledgers off the bookie and copied {bytes}")?;
+    writeln!(out, "moved {} off the bookie and copied {bytes}", counted(ledgers, "ledger"))?;
     if report.blocked.is_empty() {
         let cookie = if report.cookie_deleted { ", and its cookie is deleted" } else { "" };
         writeln!(out, "no ledger uses the bookie any more{cookie}")?;

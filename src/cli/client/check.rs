@@ -1,16 +1,18 @@
 //! The `check` command.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
+use georepl::__private::{Finding, counted, group};
 use georepl::Absent;
 use georepl::replicator::pulsar::source::Checked;
-use georepl::replicator::pulsar::{Aspect, Finding, Grade, Needs};
+use georepl::replicator::pulsar::{self, Aspect, Grade, Needs};
 use serde::Deserialize;
 
 use super::connection::{call, print_response};
-use super::findings::Group;
 use super::show;
+use super::view::View;
 use crate::cli::args::CheckArgs;
 use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
@@ -18,13 +20,14 @@ use crate::config::{Location, Remote};
 use crate::control::protocol::{Command, PolicyFlags, Renames};
 use crate::control::{Exit, Failure};
 
+const LINES_PER_ASPECT: usize = 5;
+
 pub(super) async fn run(args: CheckArgs, mut interrupt: Interrupt) -> Result<Health, Failure> {
     let CheckArgs { from, to, topics, matching, policies, map, verbose, output } = args;
     let patterns = matching.globs();
-    let format: show::Format<Vec<Checked>> = match verbose {
-        true => |out, all| findings(out, all, true),
-        false => |out, all| findings(out, all, false),
-    };
+    let view = View::new(from.as_ref(), verbose).cut_at(LINES_PER_ASPECT);
+    let format =
+        |out: &mut dyn Write, all: &Vec<Checked>| show::wrapped(out, |out| write(out, all, &view));
     let (map, policies) = (Renames::from(map), PolicyFlags::from(policies));
     let usage = |why| Failure::new(Exit::Usage, why);
     let to = match to {
@@ -78,37 +81,38 @@ pub(super) async fn run(args: CheckArgs, mut interrupt: Interrupt) -> Result<Hea
     };
     let health = show::print(&report, &output, format)?;
     match Vec::deserialize(report).map_err(Failure::failed)?[..] {
-        [Finding { aspect: Aspect::Connection, grade: Grade::Failed, .. }] => {
+        [pulsar::Finding { aspect: Aspect::Connection, grade: Grade::Failed, .. }] => {
             Err(Failure::new(Exit::Unreachable, format!("{} is unreachable", to.url())))
         }
         _ => Ok(health),
     }
 }
 
-/// The worst come first.
-fn findings(out: &mut dyn Write, all: &[Checked], is_verbose: bool) -> io::Result<Health> {
-    let mut groups = BTreeMap::<_, Group>::new();
-    let mut counts = [0; 3];
+/// The worst come first. One cause counts once, however many topics have it.
+fn write(out: &mut dyn Write, all: &[Checked], view: &View) -> io::Result<Health> {
+    let mut sections = BTreeMap::<_, Vec<_>>::new();
     for Checked { topic, aspect, grade, detail, .. } in all {
-        let rank = match grade {
-            Grade::Failed => 0,
-            Grade::Ok => 2,
-            _ => 1,
-        };
-        counts[rank] += 1;
-        if is_verbose || *grade != Grade::Ok {
-            let heading = format!("{} ({aspect})", show::name(grade));
-            groups
-                .entry((rank, heading))
-                .or_default()
-                .add(topic.as_deref().unwrap_or_default(), detail);
+        let finding = Finding::new(aspect, detail).topic(topic.as_deref());
+        sections.entry((Reverse(*grade), aspect)).or_default().push(finding);
+    }
+    let (mut passed, mut warnings, mut failed) = (0, 0, 0);
+    for ((Reverse(grade), aspect), findings) in sections {
+        let causes = group(&findings)[0].lines(usize::MAX).len();
+        match grade {
+            Grade::Ok => passed += causes,
+            Grade::Warning => warnings += causes,
+            Grade::Failed => failed += causes,
+        }
+        if view.is_verbose || grade != Grade::Ok {
+            writeln!(out, "{} ({aspect})", show::name(grade))?;
+            view.findings(out, "  ", &findings)?;
         }
     }
-    for ((_, heading), group) in groups {
-        group.write_under(out, &heading, is_verbose)?;
-    }
-    let [failed, warnings, passed] = counts;
-    let hint = if is_verbose { "" } else { "; --verbose shows all" };
-    writeln!(out, "{passed} checks ok, {warnings} with a warning, {failed} failed{hint}")?;
+    let hint = if view.is_verbose { "" } else { "; --verbose shows all" };
+    writeln!(
+        out,
+        "{} ok, {warnings} with a warning, {failed} failed{hint}",
+        counted(passed, "check")
+    )?;
     Ok(if failed > 0 { Health::Unhealthy } else { Health::Healthy })
 }

@@ -43,7 +43,7 @@ pub(super) async fn print_response<T: DeserializeOwned>(
     command: Command,
     output: &Output,
     interrupt: Interrupt,
-    format: show::Format<T>,
+    format: impl FnOnce(&mut dyn std::io::Write, &T) -> std::io::Result<Health>,
 ) -> Result<Health, Failure> {
     show::print(&call(location, Absent::Refuse, command, interrupt).await?, output, format)
 }

@@ -4,15 +4,16 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
+use georepl::__private::{Finding, Remedy, counted, finding_of_blocker, group};
 use georepl::Absent;
 use georepl::admin::{BlockerReason, Cutover, PartitionEvidence, PolicyOutcome};
 use serde_json::Value;
 
 use super::connection::{Connection, with_connection};
-use super::findings::Group;
 use super::layout::{paragraph, table};
 use super::progress_log::ProgressLog;
-use super::show::{self, Format, policies};
+use super::show::{self, policies};
+use super::view::View;
 use crate::cli::args::CutoverArgs;
 use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
@@ -22,6 +23,7 @@ use crate::control::{ATTACH_TIMEOUT, Exit, Failure, say};
 /// Scripts wait for this line.
 const READY: &str = "ready: stop the applications";
 
+const LINES_PER_REASON: usize = 5;
 const LIST_INTERVAL: Duration = Duration::from_secs(3);
 
 pub(super) async fn run(args: CutoverArgs, interrupt: Interrupt) -> Result<Health, Failure> {
@@ -40,7 +42,7 @@ pub(super) async fn run(args: CutoverArgs, interrupt: Interrupt) -> Result<Healt
     let request = CutoverRequest {
         to,
         map,
-        topics,
+        topics: topics.clone(),
         subscriptions,
         accept,
         run,
@@ -55,7 +57,8 @@ pub(super) async fn run(args: CutoverArgs, interrupt: Interrupt) -> Result<Healt
             consumers_only: args.consumers_only,
         },
     };
-    let command = Command::Cutover(request).matching(args.except.from(args.patterns));
+    let globs = args.except.from(args.patterns);
+    let command = Command::Cutover(request).matching(globs.clone());
     let mut announcer = Announcer { is_json: args.output.json, ..Announcer::default() };
     let exchange = async |connection: &mut Connection| {
         if !args.wait {
@@ -68,11 +71,11 @@ pub(super) async fn run(args: CutoverArgs, interrupt: Interrupt) -> Result<Healt
     let report =
         with_connection(&from, Absent::Refuse, ATTACH_TIMEOUT, command, interrupt, exchange)
             .await?;
-    let format: Format<Cutover> = match args.verbose {
-        true => |out, report| write(out, report, true),
-        false => |out, report| write(out, report, false),
-    };
-    show::print(&report, &args.output, format)
+    show::print(&report, &args.output, |out, report: &Cutover| {
+        let partitions = report.partitions.iter().map(|it| &it.topic);
+        let view = View::new(Some(&from), args.verbose).selected(&topics, &globs, partitions);
+        show::wrapped(out, |out| write(out, report, &view))
+    })
 }
 
 /// Prints what an operator or a script needs to know during `--wait`.
@@ -133,12 +136,12 @@ impl Announcer {
     }
 }
 
-fn write(out: &mut dyn Write, report: &Cutover, is_verbose: bool) -> io::Result<Health> {
-    blockers(out, report, is_verbose)?;
-    warnings(out, report, is_verbose)?;
+fn write(out: &mut dyn Write, report: &Cutover, view: &View) -> io::Result<Health> {
+    blockers(out, report, &view.cut_at(LINES_PER_REASON))?;
+    warnings(out, report, view)?;
     counts(out, report)?;
     if report.go && !report.dry_run {
-        next_steps(out, report)?;
+        next_steps(out, report, view)?;
     }
     if let Some(seconds) = report.downtime_seconds {
         writeln!(out, "{seconds:.1} s from the last disconnection to this answer")?;
@@ -155,9 +158,9 @@ fn write(out: &mut dyn Write, report: &Cutover, is_verbose: bool) -> io::Result<
 }
 
 /// Those that stopping the applications cures come after the others.
-fn blockers(out: &mut dyn Write, report: &Cutover, is_verbose: bool) -> io::Result<()> {
+fn blockers(out: &mut dyn Write, report: &Cutover, view: &View) -> io::Result<()> {
     use BlockerReason::{ConsumerConnected, OpenTransaction, ProducerConnected, SourceMoved};
-    let mut groups = BTreeMap::<_, Group>::new();
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
     for it in &report.blockers {
         let is_traffic = matches!(
             it.reason,
@@ -169,37 +172,32 @@ fn blockers(out: &mut dyn Write, report: &Cutover, is_verbose: bool) -> io::Resu
             it.reason == BlockerReason::Policies,
             BlockerReason::ALL.iter().position(|reason| *reason == it.reason),
         );
-        let text = match &it.subscription {
-            Some(name) => format!("subscription {name}: {}", it.detail),
-            None => it.detail.clone(),
-        };
+
         groups
             .entry((it.accepted, rank, it.reason.name(), &it.remedy))
             .or_default()
-            .add(it.topic.as_deref().unwrap_or_default(), text);
+            .push(finding_of_blocker(it, &report.to));
     }
-    for ((is_accepted, _, reason, remedy), group) in groups {
+    for ((is_accepted, _, reason, remedy), findings) in groups {
         let verb = if is_accepted { "accepted" } else { "blocked" };
-        group.write_under(out, &format!("{verb} ({reason})"), is_verbose)?;
+        writeln!(out, "{verb} ({reason})")?;
+        view.findings(out, "  ", &findings)?;
         if !is_accepted {
-            writeln!(out, "{}", paragraph(&format!("  remedy: {remedy}")))?;
+            writeln!(out, "  remedy: {remedy}")?;
         }
     }
     Ok(())
 }
 
-fn warnings(out: &mut dyn Write, report: &Cutover, is_verbose: bool) -> io::Result<()> {
+fn warnings(out: &mut dyn Write, report: &Cutover, view: &View) -> io::Result<()> {
     use PolicyOutcome::{ClusterSpecific, Copied, Kept, Waiting};
-    let mut group = Group::default();
-    for partition in &report.partitions {
-        for text in &partition.warnings {
-            group.add(&partition.topic, text);
-        }
+    let warning = |text| Finding::new("warning", text);
+    let mut findings = Vec::new();
+    for it in &report.partitions {
+        findings.extend(it.warnings.iter().map(|text| warning(text).topic(&*it.topic)));
     }
-    for text in &report.warnings {
-        group.add("", text);
-    }
-    group.write(out, "warning: ", is_verbose)?;
+    findings.extend(report.warnings.iter().map(warning));
+    view.findings(out, "warning: ", &findings)?;
     // The others are blockers.
     policies(
         out,
@@ -207,8 +205,9 @@ fn warnings(out: &mut dyn Write, report: &Cutover, is_verbose: bool) -> io::Resu
             .policies
             .iter()
             .filter(|it| matches!(it.outcome, Copied | Waiting | Kept | ClusterSpecific)),
+        view,
     )?;
-    writeln!(out, "{}", paragraph(&format!("not carried over: {}", report.not_carried.join("; "))))
+    writeln!(out, "not carried over: {}", report.not_carried.join("; "))
 }
 
 fn counts(out: &mut dyn Write, report: &Cutover) -> io::Result<()> {
@@ -217,8 +216,9 @@ fn counts(out: &mut dyn Write, report: &Cutover) -> io::Result<()> {
     let compared = total(|it| it.comparison.as_ref().map_or(0, |it| it.matched));
     writeln!(
         out,
-        "from {from} to {to}: {} partitions, {compared} entries compared",
-        partitions.len()
+        "from {from} to {to}: {}, {} compared",
+        counted(partitions.len(), "partition"),
+        counted(compared, "entry")
     )?;
 
     let mut sums = BTreeMap::<_, [u64; 4]>::new();
@@ -243,16 +243,16 @@ fn counts(out: &mut dyn Write, report: &Cutover) -> io::Result<()> {
         writeln!(
             out,
             "{from} has {producers} producer and {consumers} consumer connections, and {} in flight",
-            show::entries(in_flight)
+            counted(in_flight, "entry")
         )?;
     }
     if let terminated @ 1.. = total(|it| it.terminated.into()) {
-        writeln!(out, "{terminated} partitions are terminated in {from}")?;
+        writeln!(out, "{} terminated in {from}", counted(terminated, "partition"))?;
     }
     Ok(())
 }
 
-fn next_steps(out: &mut dyn Write, report: &Cutover) -> io::Result<()> {
+fn next_steps(out: &mut dyn Write, report: &Cutover, view: &View) -> io::Result<()> {
     let Cutover { from, to, partitions, .. } = report;
     let mut steps = Vec::new();
     if report.consumers_only || partitions.iter().any(|it| it.producers > 0) {
@@ -267,13 +267,18 @@ fn next_steps(out: &mut dyn Write, report: &Cutover) -> io::Result<()> {
         if partitions.iter().any(|it| it.replicating) {
             steps.push("stop the running replication; if other topics follow, restart it with --except for these".into());
         }
-        steps.push(format!(
-            "run georepl remote remove {to} for these topics, with {from} as --region"
-        ));
+        let moved = Finding::default().remote(&**to).remedy(Remedy::Remove);
+        let moved = Vec::from_iter(partitions.iter().map(|it| moved.clone().topic(&*it.topic)));
+        for step in group(&moved).iter().flat_map(|it| it.steps(view.scope(), usize::MAX)) {
+            steps.push(format!(
+                "delete georepl's subscriptions in {from}:\n    {}",
+                step.commands[0]
+            ));
+        }
     }
     writeln!(out, "next steps:")?;
     for (number, step) in (1..).zip(steps) {
-        writeln!(out, "{}", paragraph(&format!("  {number}. {step}")))?;
+        writeln!(out, "  {number}. {step}")?;
     }
     Ok(())
 }

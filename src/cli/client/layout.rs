@@ -1,6 +1,7 @@
 //! Fits tables and paragraphs to the terminal. It never splits a word, so names stay searchable.
 
 use std::fmt;
+use std::io::IsTerminal;
 
 use comfy_table::presets::ASCII_BORDERS_ONLY_CONDENSED;
 use textwrap::{Options, WordSplitter};
@@ -15,6 +16,21 @@ fn width() -> usize {
     chosen.or_else(of_terminal).unwrap_or(PIPE_WIDTH)
 }
 
+/// `None` in a pipe.
+pub(super) fn height() -> Option<usize> {
+    let rows = || console::Term::stdout().size().0.into();
+    std::io::stdout().is_terminal().then(rows)
+}
+
+/// The rows that a report takes at the terminal.
+pub(super) fn rows(text: &str) -> usize {
+    let width = width();
+    wrap_prose(text)
+        .lines()
+        .map(|line| console::measure_text_width(line).div_ceil(width).max(1))
+        .sum()
+}
+
 fn wrapping(width: usize) -> Options<'static> {
     Options::new(width).break_words(false).word_splitter(WordSplitter::NoHyphenation)
 }
@@ -24,11 +40,11 @@ pub(super) fn paragraph(text: &str) -> String {
     textwrap::fill(text, wrapping(width()).subsequent_indent("    "))
 }
 
-/// Wraps the lines that are too long, except those that may have a command to copy.
+/// Wraps the lines that are too long, except those with a command to copy. Stored text can have one too.
 pub(super) fn wrap_prose(text: &str) -> String {
     let width = width();
     let wrap = |line: &str| match console::measure_text_width(line) <= width
-        || line.contains("georepl ")
+        || [" --region ", " --from "].iter().any(|flag| line.contains(flag))
     {
         true => format!("{line}\n"),
         false => paragraph(line) + "\n",
@@ -40,10 +56,15 @@ pub(super) fn wrap_prose(text: &str) -> String {
 pub(super) struct Table {
     header: Vec<String>,
     rows: Vec<Vec<String>>,
+    footer: Option<String>,
 }
 
 pub(super) fn table(header: &[&str]) -> Table {
-    Table { header: header.iter().map(ToString::to_string).collect(), rows: Vec::new() }
+    Table {
+        header: header.iter().map(ToString::to_string).collect(),
+        rows: Vec::new(),
+        footer: None,
+    }
 }
 
 impl Table {
@@ -51,6 +72,10 @@ impl Table {
         let mut row = Vec::from_iter(cells.into_iter().map(|cell| cell.to_string()));
         row.resize(self.header.len(), String::new());
         self.rows.push(row);
+    }
+
+    pub(super) fn set_footer(&mut self, footer: String) {
+        self.footer = Some(footer);
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -123,7 +148,8 @@ impl Table {
 
 impl fmt::Display for Table {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.clone().fit(width()))
+        f.write_str(&self.clone().fit(width()))?;
+        self.footer.iter().try_for_each(|footer| write!(f, "\n{footer}"))
     }
 }
 

@@ -1,5 +1,6 @@
 //! The `ledger` commands.
 
+use georepl::__private::counted;
 use georepl::Absent;
 use georepl::admin::LedgerCheck;
 use serde::Deserialize;
@@ -75,6 +76,6 @@ async fn check(
         return Ok(health);
     }
     let ledgers = Vec::<LedgerCheck>::deserialize(&report).map_or(0, |checked| checked.len());
-    say(format_args!("interrupted after {ledgers} ledgers; others were not checked"));
+    say(format_args!("interrupted after {}; others were not checked", counted(ledgers, "ledger")));
     Ok(Health::Unhealthy)
 }

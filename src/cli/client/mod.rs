@@ -5,7 +5,6 @@ mod check;
 mod connection;
 mod consume;
 mod cutover;
-mod findings;
 mod input;
 mod layout;
 mod ledger;
@@ -20,7 +19,10 @@ mod replicate;
 mod serve;
 mod show;
 mod status;
+mod totals;
 mod verify;
+mod view;
+mod why;
 
 use georepl::Absent;
 
@@ -52,10 +54,15 @@ pub(crate) async fn run(command: RegionCommand, interrupt: Interrupt) -> Result<
         On::Cutover(args) => cutover::run(args, interrupt).await,
         On::Reload(args) => reload::run(args, interrupt).await,
         On::Status { at, watch, topics, matching, verbose, output } => {
-            let command = Command::Status { topics }.matching(matching.globs());
+            let request = status::Request {
+                location: at.region,
+                topics,
+                globs: matching.globs(),
+                is_verbose: verbose,
+            };
             match watch {
-                true => status::watch(&at.region, command, &output, verbose, interrupt).await,
-                false => status::run(&at.region, command, &output, verbose, interrupt).await,
+                true => status::watch(&request, &output, interrupt).await,
+                false => status::run(&request, &output, interrupt).await,
             }
         }
         On::Quorums { at, set, output } => {
@@ -63,14 +70,7 @@ pub(crate) async fn run(command: RegionCommand, interrupt: Interrupt) -> Result<
             let report = call(&at.region, absent, Command::Quorums { set }, interrupt).await?;
             show::print(&report, &output, show::quorums)
         }
-        On::Why { at, topics, matching, verbose, output } => {
-            let command = Command::Why { topics }.matching(matching.globs());
-            let format: show::Format<_> = match verbose {
-                true => |out, report| show::why(out, report, true),
-                false => |out, report| show::why(out, report, false),
-            };
-            print_response(&at.region, command, &output, interrupt, format).await
-        }
+        On::Why(args) => why::run(args, interrupt).await,
         On::StatsInternal { at, topic: Some(topic), .. } => {
             let (command, json) = (Command::StatsInternal { topic }, Output { json: true });
             print_response(&at.region, command, &json, interrupt, show::stats).await

@@ -1,13 +1,15 @@
 //! The clients of `remote`, `pause`, `resume` and `resend`.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 
+use georepl::__private::{Finding, counted};
 use georepl::admin::{RemoteChange, RemoteSummary, Remotes};
 
 use super::connection::print_response;
-use super::findings::Group;
 use super::layout::table;
 use super::show;
+use super::view::View;
 use crate::cli::args::{Confirmation, PauseArgs, RemoteCommand};
 use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
@@ -57,14 +59,15 @@ fn resent(out: &mut dyn Write, report: &RemoteChange) -> io::Result<Health> {
     let will = if *done { "will" } else { "would" };
     writeln!(
         out,
-        "{backlog} entries of {} topics {will} be sent to {remote} again; {} topics have no known loss",
-        changed.len(),
-        unchanged.len()
+        "{} of {} {will} be sent to {remote} again; no known loss in {}",
+        counted(*backlog, "entry"),
+        counted(changed.len(), "topic"),
+        counted(unchanged.len(), "topic")
     )?;
     if *lost > 0 {
         writeln!(out, "{lost} entries cannot be sent, because the source has deleted them")?;
     }
-    failures(out, report)
+    failures(out, "not changed", &report.failed)
 }
 
 fn remotes(out: &mut dyn Write, report: &Remotes) -> io::Result<Health> {
@@ -89,12 +92,13 @@ fn remotes(out: &mut dyn Write, report: &Remotes) -> io::Result<Health> {
         writeln!(out, "a stuck topic needs an operator; see georepl why")?;
     }
     if report.owned_elsewhere > 0 {
-        writeln!(out, "{} topics of other daemons are not counted", report.owned_elsewhere)?;
+        writeln!(
+            out,
+            "not counted: {} of other daemons",
+            counted(report.owned_elsewhere, "topic")
+        )?;
     }
-    for (topic, cause) in &report.unopened {
-        writeln!(out, "{topic} is not counted: {cause}")?;
-    }
-    Ok(if report.unopened.is_empty() { Health::Healthy } else { Health::Unhealthy })
+    failures(out, "not counted", &report.unopened)
 }
 
 fn removed(out: &mut dyn Write, report: &RemoteChange) -> io::Result<Health> {
@@ -103,7 +107,8 @@ fn removed(out: &mut dyn Write, report: &RemoteChange) -> io::Result<Health> {
     let health = changes(out, report, &format!("{would}removed"), "")?;
     writeln!(
         out,
-        "{backlog} entries in the backlog and {quarantined} in quarantine {would}given up"
+        "{} in the backlog and {quarantined} in quarantine {would}given up",
+        counted(*backlog, "entry")
     )?;
     if *lost > 0 {
         writeln!(out, "{lost} entries that the remote has lost {would}given up")?;
@@ -117,19 +122,27 @@ fn changes(
     changed: &str,
     unchanged: &str,
 ) -> io::Result<Health> {
-    let remote = &report.remote;
+    let mut findings = Vec::new();
     for (topics, what) in [(&report.changed, changed), (&report.unchanged, unchanged)] {
-        let mut group = Group::default();
-        topics.iter().for_each(|topic| group.add(&format!("{topic} to {remote}"), what));
-        // A dry run shows what a pattern selects.
-        group.write_plain(out, !report.done)?;
+        findings.extend(
+            topics
+                .iter()
+                .map(|it| Finding::new("change", what).topic(&**it).remote(&*report.remote)),
+        );
     }
-    failures(out, report)
+    // A dry run shows what a pattern selects.
+    View::new(None, !report.done).findings(out, "", &findings)?;
+    failures(out, "not changed", &report.failed)
 }
 
-fn failures(out: &mut dyn Write, report: &RemoteChange) -> io::Result<Health> {
-    for (topic, cause) in &report.failed {
-        writeln!(out, "{topic} is not changed: {cause}")?;
-    }
-    Ok(if report.failed.is_empty() { Health::Healthy } else { Health::Unhealthy })
+fn failures(
+    out: &mut dyn Write,
+    effect: &str,
+    causes: &BTreeMap<String, String>,
+) -> io::Result<Health> {
+    let findings = causes
+        .iter()
+        .map(|(topic, cause)| Finding::new("failed", cause).context(effect).topic(&**topic));
+    View::new(None, false).findings(out, "", &Vec::from_iter(findings))?;
+    Ok(if causes.is_empty() { Health::Healthy } else { Health::Unhealthy })
 }

@@ -1,5 +1,6 @@
 //! The `bookie renew` command. It runs in this process, because the region must have no owner.
 
+use georepl::__private::quote;
 use georepl::storage::{BookieId, RenewBookieError};
 use georepl::{Region, RenewRegionBookieError};
 
@@ -16,7 +17,7 @@ pub(super) async fn run(
     consent: Consent,
     output: &Output,
 ) -> Result<Health, Failure> {
-    let check = format!("georepl ledger check --region {location}");
+    let check = format!("georepl ledger check --region {}", quote(&location.to_string()));
     if consent == Consent::Missing {
         let message = format!(
             "bookie {bookie} would be replaced by an empty one, and its old file would be refused \

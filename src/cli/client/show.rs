@@ -2,24 +2,24 @@
 
 #![expect(clippy::ptr_arg, reason = "a format takes the type that its report is parsed into")]
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Write};
 
+use georepl::__private::{Finding, counted, split};
 use georepl::admin::{
-    CursorMove, InternalStats, LedgerCheck, LedgerInfo, QuarantineSummary, QuarantinedEntry,
-    Quorums, Replicas, ReplicationStatus,
+    CursorMove, InternalStats, LedgerCheck, LedgerInfo, PolicyFinding, PolicyOutcome,
+    QuarantinedEntry, Quorums, Replicas,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::findings::Group;
-use super::layout::{paragraph, table, wrap_prose};
+use super::layout::{table, wrap_prose};
+use super::view::View;
 use crate::cli::args::Output;
 use crate::cli::exit::Health;
 use crate::control::protocol::{
-    Changed, LedgerEnd, Published, Renewed, Replicated, Retained, Settle, Settled, StatsOrError,
+    Changed, LedgerEnd, Published, Renewed, Retained, Settle, Settled, StatsOrError,
 };
 use crate::control::{Failure, say};
 
@@ -62,10 +62,6 @@ pub(super) fn interrupted(left: u64) -> Health {
     }
     say(format_args!("interrupted: {left} entries are left"));
     Health::Unhealthy
-}
-
-pub(super) fn entries(count: u64) -> String {
-    if count == 1 { "1 entry".into() } else { format!("{count} entries") }
 }
 
 /// The name that a value has in JSON.
@@ -127,8 +123,8 @@ pub(super) fn totals(topics: &[Value]) -> String {
         true => "backlog unknown".into(),
         false => format!("{backlog} behind"),
     };
-    let topics = topics.len();
-    format!("{topics} topics: {published} entries published, {backlog}, {stalled} stalled")
+    let (topics, published) = (counted(topics.len(), "topic"), counted(published, "entry"));
+    format!("{topics}: {published} published, {backlog}, {stalled} stalled")
 }
 
 pub(super) fn published(out: &mut dyn Write, report: &Published) -> Shown {
@@ -136,7 +132,9 @@ pub(super) fn published(out: &mut dyn Write, report: &Published) -> Shown {
     match (first, last) {
         (Some(first), Some(last)) => writeln!(
             out,
-            "published {messages} messages with {bytes} bytes to {topic}, from {first} to {last}"
+            "published {} with {} to {topic}, from {first} to {last}",
+            counted(*messages, "message"),
+            counted(*bytes, "byte")
         )?,
         _ => writeln!(out, "published nothing to {topic}: the input is empty")?,
     }
@@ -150,155 +148,47 @@ pub(super) fn published(out: &mut dyn Write, report: &Published) -> Shown {
     Ok(Health::Healthy)
 }
 
-/// `has_drained`: the run ended by itself, so a remaining backlog is newer than the run.
-pub(super) fn replicated(out: &mut dyn Write, report: &Replicated, has_drained: bool) -> Shown {
-    let Replicated { from, to, topics, .. } = report;
-    writeln!(out, "entries from {from} to {to}:")?;
-    let mut table = table(&["topic", "published", "duplicates", "filtered", "rewinds", "backlog"]);
-    for it in topics {
-        let numbers = [it.published, it.duplicate, it.filtered, it.rewinds];
-        let backlog = if it.backlog_unknown { "unknown".into() } else { it.backlog.to_string() };
-        let numbers = numbers.map(|n| n.to_string()).into_iter().chain([backlog]);
-        table.add_row([it.topic.clone()].into_iter().chain(numbers));
-    }
-    writeln!(out, "{table}")?;
-    let mut health = policies(out, report.policies.iter())?;
-    let mut notes = Vec::new();
-    let mut failures = BTreeMap::<_, Vec<_>>::new();
-    for it in topics {
-        let mut note = |text| notes.push((&*it.topic, text));
-        if it.repeats_possible || it.unresolved_doubts > 0 {
-            let text = "repeats are possible: entries may have arrived twice, because read-back was incomplete";
-            let cause = it.read_back_problem.as_deref().unwrap_or("see georepl check");
-            note(format!("{text}: {cause}"));
-        }
-        for (count, text) in [
-            (it.quarantined, "quarantined and not replicated (see georepl quarantine list)"),
-            (it.expired, "older than the TTL and not replicated"),
-            (it.out_of_order, "rejected at first and arrived out of order"),
-        ] {
-            if count > 0 {
-                note(format!("entries that were {text}: {count}"));
-            }
-        }
-        if let Some(gap) = it.gap.as_ref().filter(|_| it.gap != it.failed) {
-            note(gap.clone());
-            health = Health::Unhealthy;
-        }
-        if let Some(reason) = &it.failed {
-            failures.entry(reason).or_default().push(&*it.topic);
-            health = Health::Unhealthy;
-        } else if it.backlog > 0 && has_drained {
-            note("the backlog arrived during this run, and the next run sends it".into());
-        } else if it.backlog > 0 {
-            note(it.why.clone());
-        }
-    }
-    for (reason, topics) in failures {
-        let verb = if topics.len() == 1 { "is" } else { "are" };
-        writeln!(out, "{} {verb} not replicated: {reason}", some_of(&topics))?;
-    }
-    by_text(out, notes)?;
-    Ok(health)
-}
-
 /// One line for the settings of each set of resources that have the same outcome.
 pub(super) fn policies<'a>(
     out: &mut dyn Write,
-    findings: impl Iterator<Item = &'a georepl::admin::PolicyFinding>,
+    findings: impl Iterator<Item = &'a PolicyFinding>,
+    view: &View,
 ) -> Shown {
-    use std::collections::BTreeMap;
-
-    use georepl::admin::PolicyOutcome::{Copied, Failed, Waiting};
-    let (mut by_setting, mut lines) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::<_, Vec<_>>::new());
-    for it in findings {
-        by_setting.entry((it.outcome, &it.detail, &it.setting)).or_default().push(&*it.resource);
+    let mut by_outcome = BTreeMap::<_, Vec<_>>::new();
+    for alike in split(findings, |it| (it.outcome, &it.resource, &it.detail)) {
+        let PolicyFinding { outcome, resource, detail, .. } = alike[0];
+        let settings = Vec::from_iter(alike.iter().map(|it| it.setting.escape_debug().to_string()));
+        let finding = Finding::new("policies", detail).context(&settings.join(", "));
+        by_outcome.entry(*outcome).or_default().push(finding.topic(&**resource));
     }
-    for ((outcome, detail, setting), resources) in by_setting {
-        lines
-            .entry((outcome, detail, resources))
-            .or_default()
-            .push(setting.escape_debug().to_string());
-    }
-    for ((outcome, detail, resources), settings) in &lines {
-        let label = match outcome {
-            Copied | Waiting => "policies",
-            Failed => "failed",
-            _ => "warning",
+    for (outcome, findings) in &by_outcome {
+        let prefix = match outcome {
+            PolicyOutcome::Copied | PolicyOutcome::Waiting => "policies: ",
+            PolicyOutcome::Failed => "failed: ",
+            _ => "warning: ",
         };
-        let text = format!("{label}: {}: {}: {detail}", some_of(resources), settings.join(", "));
-        writeln!(out, "{}", paragraph(&text))?;
+        wrapped(out, |out| view.findings(out, prefix, findings))?;
     }
-    Ok(if lines.keys().any(|it| it.0 == Failed) { Health::Unhealthy } else { Health::Healthy })
+    Ok(if by_outcome.contains_key(&PolicyOutcome::Failed) {
+        Health::Unhealthy
+    } else {
+        Health::Healthy
+    })
 }
 
-/// One line for each distinct text, with its topics. It is not wrapped, because it may have a command to copy.
-pub(super) fn by_text(out: &mut dyn Write, notes: Vec<(&str, String)>) -> io::Result<()> {
-    let mut topics = BTreeMap::<_, Vec<_>>::new();
-    for (topic, text) in notes {
-        topics.entry(text).or_default().push(topic);
-    }
-    topics.iter().try_for_each(|(text, topics)| writeln!(out, "{}: {text}", some_of(topics)))
-}
-
-/// Names the first few. The JSON report has all.
-fn some_of(names: &[&str]) -> String {
-    match names.split_at_checked(3) {
-        Some((first, rest @ [_, _, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
-        _ => names.join(", "),
-    }
+/// Wraps long lines in a pipe too.
+pub(super) fn wrapped<T>(
+    out: &mut dyn Write,
+    write: impl FnOnce(&mut dyn Write) -> io::Result<T>,
+) -> io::Result<T> {
+    let mut text = Vec::new();
+    let result = write(&mut text)?;
+    out.write_all(wrap_prose(&String::from_utf8_lossy(&text)).as_bytes()).map(|()| result)
 }
 
 pub(super) fn quorums(out: &mut dyn Write, Quorums { ensemble, write, ack }: &Quorums) -> Shown {
     writeln!(out, "ensemble size {ensemble}, write quorum {write}, ack quorum {ack}")?;
     Ok(Health::Healthy)
-}
-
-pub(super) fn why(
-    out: &mut dyn Write,
-    statuses: &Vec<ReplicationStatus>,
-    is_verbose: bool,
-) -> Shown {
-    if statuses.is_empty() {
-        writeln!(out, "no selected topic is replicated; see georepl replicate --help")?;
-    }
-    // A group shows its first member.
-    let mut worst_first = Vec::from_iter(statuses);
-    worst_first.sort_by_key(|it| Reverse(it.backlog));
-    let mut groups = BTreeMap::<_, Group>::new();
-    for it in worst_first {
-        let to = it.remote.as_ref().map_or_else(String::new, |remote| format!(" to {remote}"));
-        groups
-            .entry((!it.stuck, &it.remote))
-            .or_default()
-            .add(&format!("{}{to}", it.topic), &it.why);
-    }
-    groups.values().try_for_each(|group| group.write_plain(out, is_verbose))?;
-    let backlog: u64 = statuses.iter().filter_map(|it| it.backlog).sum();
-    if backlog > 0 && !is_verbose && groups.values().any(Group::has_many) {
-        writeln!(out, "the known backlogs add up to {}; --verbose shows each", entries(backlog))?;
-    }
-    for ReplicationStatus { topic, remote, quarantine, .. } in statuses {
-        let it = match remote {
-            Some(remote) => format!("{topic} to {remote}"),
-            None => topic.clone(),
-        };
-
-        match quarantine {
-            None => {}
-            Some(QuarantineSummary { entries: 1, first, list, .. }) => {
-                writeln!(out, "{it}: 1 entry is in quarantine: {first}; see {list}")?;
-            }
-            Some(QuarantineSummary { entries, first, list, .. }) => {
-                writeln!(
-                    out,
-                    "{it}: {entries} entries are in quarantine, starting at {first}; see {list}"
-                )?;
-            }
-        }
-    }
-    let stuck = statuses.iter().any(|status| status.stuck);
-    Ok(if stuck { Health::Unhealthy } else { Health::Healthy })
 }
 
 pub(super) fn stats(_: &mut dyn Write, report: &InternalStats) -> Shown {
@@ -410,7 +300,7 @@ pub(super) fn deleted(out: &mut dyn Write, info: &LedgerInfo) -> Shown {
 }
 
 pub(super) fn recovered(out: &mut dyn Write, end: &LedgerEnd) -> Shown {
-    writeln!(out, "ledger {} is closed with {} entries", end.ledger, end.entries)?;
+    writeln!(out, "ledger {} is closed with {}", end.ledger, counted(end.entries, "entry"))?;
     Ok(Health::Healthy)
 }
 
@@ -444,8 +334,9 @@ pub(super) fn moved(out: &mut dyn Write, report: &CursorMove) -> Shown {
     let would = if *done { "" } else { "would be " };
     writeln!(
         out,
-        "{topic} to {remote}: {skipped} entries {would}skipped, {sent_again} {would}sent again, \
-         backlog {would}{backlog}"
+        "{topic} to {remote}: {} {would}skipped, {sent_again} {would}sent again, \
+         backlog {would}{backlog}",
+        counted(*skipped, "entry")
     )?;
     if *may_repeat > 0 {
         writeln!(out, "up to {may_repeat} entries in flight may arrive twice")?;
@@ -466,7 +357,9 @@ pub(super) fn retained(out: &mut dyn Write, report: &Retained) -> Shown {
     writeln!(
         out,
         "{topic}: acknowledged entries are retained {time}{bytes}; \
-         {deleted_entries} entries in {deleted_ledgers} ledgers {deleted}"
+         {} in {} {deleted}",
+        counted(*deleted_entries, "entry"),
+        counted(*deleted_ledgers, "ledger")
     )?;
     if *seconds == Some(0) || report.bytes == Some(0) {
         writeln!(
@@ -514,44 +407,6 @@ pub(super) fn changed(out: &mut dyn Write, report: &Changed) -> Shown {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn why_shows_the_largest_backlog_of_a_group_and_the_total() {
-        let statuses = [0, 1, 700, 30, 2].map(|backlog| {
-            json!({
-                "topic": format!("t{backlog}"),
-                "remote": "east",
-                "backlog": backlog,
-                "reason": "connecting",
-                "since_seconds": 1.0,
-                "why": format!("{} behind: connecting", entries(backlog)),
-                "stuck": false,
-            })
-        });
-        let mut out = Vec::new();
-        why(&mut out, &serde_json::from_value(json!(statuses)).unwrap(), false).unwrap();
-        assert_eq!(
-            String::from_utf8(out).unwrap(),
-            "t700 to east: 700 entries behind: connecting (and 4 similar)\n\
-             the known backlogs add up to 733 entries; --verbose shows each\n"
-        );
-    }
-
-    #[test]
-    fn a_drained_run_does_not_claim_to_wait_for_entries() {
-        let mut topic = georepl::manager::Progress::default();
-        (topic.topic, topic.backlog) = ("orders".into(), 1);
-        topic.why = "waiting for new entries".into();
-        let report = parse(&json!({ "from": "west", "to": "east", "topics": [topic] })).unwrap();
-        for (has_drained, note) in [
-            (true, "orders: the backlog arrived during this run, and the next run sends it"),
-            (false, "orders: waiting for new entries"),
-        ] {
-            let mut out = Vec::new();
-            replicated(&mut out, &report, has_drained).unwrap();
-            assert_eq!(String::from_utf8(out).unwrap().lines().last(), Some(note));
-        }
-    }
 
     #[test]
     fn each_kind_of_progress_has_its_own_line() {

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use futures::future::OptionFuture;
+use georepl::__private::quote;
 use georepl::cursor::{ManagedLedgerConfig, Position};
 use georepl::replicator::EmbeddedTopicConfig;
 use georepl::replicator::verify::VerifyError;
@@ -169,7 +170,10 @@ async fn on_cluster(
     };
     let region = opened.map_err(|error| Error::Cluster { cluster: cluster.clone(), error })?;
     let then = |topic: &str| {
-        format!("delete it with georepl topic delete --region {cluster} {topic} --yes")
+        format!(
+            "delete it with georepl topic delete --region {} {topic} --yes",
+            quote(&cluster.to_string())
+        )
     };
     unused(topics, region, then).await
 }
@@ -343,9 +347,9 @@ fn look_at(data: &Path) -> String {
     let (west, east) = (data.join("west"), data.join("east"));
     format!(
         "; see georepl why --region {west} and georepl status --region {east}; georepl replicate --from {west} \
-         --to {east} TOPIC sends the rest",
-        west = west.display(),
-        east = east.display()
+         --to {east} --all sends the rest",
+        west = quote(&west.to_string_lossy()),
+        east = quote(&east.to_string_lossy())
     )
 }
 

@@ -1,8 +1,9 @@
 //! The replications of one `replicate` command.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::time::Duration;
 
+use georepl::__private::{Finding, group};
 use georepl::manager::{Manager, Options, Progress, Remote, Replication};
 use georepl::{Error, ErrorKind};
 use serde_json::json;
@@ -184,18 +185,14 @@ impl<'a> Group<'a> {
 
     /// One warning for each notice.
     pub(super) fn warnings(&self) -> Vec<String> {
-        let mut topics = BTreeMap::<_, Vec<_>>::new();
+        let mut findings = Vec::new();
         for replication in self.started() {
-            let notices = replication.notices().into_iter().map(String::from);
-            for notice in notices.chain(replication.repeats()) {
-                topics.entry(notice).or_default().push(replication.topic());
-            }
+            let notices =
+                replication.notices().into_iter().map(String::from).chain(replication.repeats());
+            findings
+                .extend(notices.map(|it| Finding::new("notice", it).topic(replication.topic())));
         }
-        let describe = |(notice, topics): (String, Vec<&str>)| match topics.len() {
-            1 => format!("{}: {notice}", topics[0]),
-            count => format!("{} and {} more topics: {notice}", topics[0], count - 1),
-        };
-        topics.into_iter().map(describe).collect()
+        group(&findings).iter().flat_map(|it| it.lines(usize::MAX)).collect()
     }
 
     fn add(&mut self, topic: String, options: Options) {

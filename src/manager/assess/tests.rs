@@ -76,10 +76,10 @@ fn each_reason_of_a_replicator_has_one_state_in_its_own_process_and_in_others() 
 fn each_reason_without_a_replicator_has_its_state() {
     use State::{Blocked, Idle, OwnedElsewhere, Paused, Retrying, Starting, Stopped};
     let since = Duration::ZERO;
-    let waiting = |reason| Some(Activity::Waiting { reason, since, detail: String::new() });
+    let waiting = |reason| Some(Activity::Waiting { reason, since, finding: Finding::default() });
     let failing = |error, attempts| Some(Activity::Failing { error, since, attempts });
     let gap =
-        |blocks| ReplicationRecord { gap: Some(Gap { text: "gap".into(), blocks }), ..record(0) };
+        |blocks| ReplicationRecord { gap: Some(Gap::new(Finding::default(), blocks)), ..record(0) };
     let paused = ReplicationRecord { paused_for: Some(since), ..record(3) };
     let owned = ReplicationRecord { owner: Some("host".into()), ..record(3) };
     let stop = Some(Stop { ago: since, reason: Some("newer".into()), why: String::new() });
@@ -111,7 +111,7 @@ fn each_reason_without_a_replicator_has_its_state() {
         (gap(true), None, "gap", Blocked),
         (gap(false), waiting(Reason::Idle), "gap", Blocked),
         (paused.clone(), None, "paused", Paused),
-        (ReplicationRecord { loss: Some("lost".into()), ..paused }, None, "paused", Blocked),
+        (ReplicationRecord { loss: Some(Finding::default()), ..paused }, None, "paused", Blocked),
         (owned.clone(), None, "owned-elsewhere", OwnedElsewhere),
         (ReplicationRecord { stop, ..owned }, None, "other", Blocked),
     ] {

@@ -29,8 +29,7 @@ impl AnchorWatch<'_> {
     /// Gives the replication the anchor's backlog, gap and losses.
     pub(super) fn report(self) {
         let cursor = self.cursor;
-        let link = self.job.link();
-        let gap = cursor.gap().map(|gap| describe_gap(gap, link));
+        let gap = cursor.gap().map(describe_gap);
         self.job.replication.set_anchor(gap, cursor.backlog());
         let evicted = Some(cursor.evicted()).filter(|it| *it > 0);
         let evicted = evicted.map(|entries| Evicted {

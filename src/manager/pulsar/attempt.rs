@@ -17,7 +17,8 @@ use tokio::time::Instant;
 use super::anchor_watch::{AnchorWatch, BACKLOG_INTERVAL};
 use super::transfer::{self, Failure, Following, PulsarTransfer};
 use crate::error::{self, Error, ErrorKind};
-use crate::manager::assess::{Reason, describe_mapping, describe_pause};
+use crate::finding::Finding;
+use crate::manager::assess::{Assessment, Reason, mapped_elsewhere, paused};
 use crate::manager::attempt::options::compare_options;
 use crate::manager::attempt::recheck;
 use crate::manager::attempt::{
@@ -92,7 +93,7 @@ impl PulsarAttempt<'_> {
             Ok(cursor) => cursor,
             Err(error) if error.is_storage_failure() && self.unloadable_for() > LOAD_TIME_MAX => {
                 let detail = format!("the brokers respond, but cannot load the topic: {error}");
-                self.wait_for(Reason::recorded("not-opened"), detail);
+                self.wait_for(Reason::NOT_OPENED, Reason::NOT_OPENED.finding(detail));
                 return Next::Retry;
             }
             Err(error) => return self.source_failed(error),
@@ -156,11 +157,11 @@ impl PulsarAttempt<'_> {
 
     /// The admin API may respond although the anchor does not open.
     async fn note_stored_backlog(&self) {
-        let link @ (topic, remote) = self.job.link();
+        let (topic, remote) = self.job.link();
         if let Ok(state) = self.source.inspect(topic).await
             && let Some(anchor) = state.anchors.get(remote)
         {
-            let gap = anchor.gap.map(|gap| describe_gap(gap, link));
+            let gap = anchor.gap.map(describe_gap);
             self.job.replication.set_anchor(gap, anchor.backlog);
         }
     }
@@ -247,7 +248,6 @@ impl PulsarAttempt<'_> {
     }
 
     async fn pass_obstacles(&self, cursor: &PulsarCursor) -> Result<(), Next> {
-        let link = self.job.link();
         let remote_topic = self.job.remote_topic();
         let Some(obstacle) = Anchor::of(cursor).await.obstacle(&remote_topic) else {
             return Ok(());
@@ -255,16 +255,15 @@ impl PulsarAttempt<'_> {
         Err(match obstacle {
             Obstacle::Paused => {
                 self.job.replication.set_loss(remote_loss(&cursor.progress()));
-                self.hold(cursor, Reason::Paused, describe_pause(link)).await
+                self.hold(cursor, Reason::Paused, paused()).await
             }
             Obstacle::MappedTo(earlier) => {
-                self.remote_refused(&Error::refusal(describe_mapping(&earlier, &remote_topic)))
-                    .await
+                self.remote_refused(&Error::found(mapped_elsewhere(&earlier, &remote_topic))).await
             }
             Obstacle::Gap(gap) => {
                 // An operator may accept the gap and cut over without another run.
                 self.prepare_remote(cursor).await?;
-                self.hold(cursor, Reason::Gap, describe_gap(gap, link).text).await
+                self.hold(cursor, Reason::Gap, *describe_gap(gap).finding).await
             }
         })
     }
@@ -334,14 +333,11 @@ impl PulsarAttempt<'_> {
             error.kind() == ErrorKind::Unreachable && !lacks_admin
         };
         if may_pass {
-            self.wait_for(
-                Reason::recorded("connecting"),
-                format!("connecting to the remote: {error}"),
-            );
+            self.wait_for(Reason::CONNECTING, error.finding().context("connecting to the remote"));
             return Next::Reconnect;
         }
-        let detail = format!("cannot write to the remote: {error}");
-        self.wait_for(Reason::recorded("remote-not-writable"), detail);
+        let finding = error.finding().context("cannot write to the remote");
+        self.wait_for(Reason::REMOTE_NOT_WRITABLE, finding);
         Next::Retry
     }
 
@@ -437,7 +433,7 @@ impl PulsarAttempt<'_> {
             }
             // It stays stuck while the next attempt asks the remote again.
             (None, Ok(())) if let Some(loss) = remote_loss(&cursor.progress()) => {
-                (Phase::Waiting(Reason::recorded("remote-behind"), loss), Next::Reload)
+                (Phase::Waiting(Reason::REMOTE_BEHIND, Box::new(loss)), Next::Reload)
             }
             // The next attempt reports the gap.
             (None, Ok(())) => (Phase::Starting, Next::Reload),
@@ -471,15 +467,15 @@ impl PulsarAttempt<'_> {
     }
 
     /// Keeps the anchor until an operator's change closes the cursor.
-    async fn hold(&self, cursor: &PulsarCursor, reason: Reason, detail: String) -> Next {
+    async fn hold(&self, cursor: &PulsarCursor, reason: Reason, finding: Finding) -> Next {
         self.watch(cursor).report();
-        self.wait_for(reason, detail.clone());
+        self.wait_for(reason, finding.clone());
         let mut was_empty = cursor.backlog() == 0;
-        self.transfer.fail(Failure::Held { cause: &detail, cursor }).await;
+        self.transfer.fail(Failure::Held { cause: &finding.detail, cursor }).await;
         if self.job.options.until_drained
             || (reason == Reason::Gap && self.job.options.stop_when_blocked)
         {
-            self.job.replication.started(Phase::Failed(Error::other(detail)));
+            self.job.replication.started(Phase::Failed(Error::found(finding)));
             return STOPPED;
         }
         // The backlog keeps growing.
@@ -488,7 +484,7 @@ impl PulsarAttempt<'_> {
             let _ = tokio::time::timeout(BACKLOG_INTERVAL, self.watch(cursor).shard()).await;
             self.watch(cursor).report();
             if was_empty && cursor.backlog() > 0 {
-                self.transfer.fail(Failure::Held { cause: &detail, cursor }).await;
+                self.transfer.fail(Failure::Held { cause: &finding.detail, cursor }).await;
                 was_empty = false;
             }
         }
@@ -507,24 +503,30 @@ impl PulsarAttempt<'_> {
             {
                 let message =
                     format!("{detail}; stop it, or use --follow to take over when it exits");
-                self.job.fail(Error::other(message).with_cause(error::Cause::Standby));
+                self.job.fail(
+                    Error::found(Finding::with_figures("standby", message))
+                        .with_cause(error::Cause::Standby),
+                );
                 STOPPED
             }
             CursorError::Standby(_) => {
                 self.wait_for(
                     Reason::Standby,
-                    format!("{detail} in cluster {}", self.source.name()),
+                    Finding::with_figures(
+                        "standby",
+                        format!("{detail} in cluster {}", self.source.name()),
+                    ),
                 );
                 // Each replication to the remote holds its quota.
                 let topics = u32::try_from(Arc::strong_count(&self.job.quota)).unwrap_or(u32::MAX);
                 Next::Standby(STANDBY_DELAY.max(STANDBY_DELAY_PER_TOPIC * topics))
             }
             CursorError::Unavailable(_) => {
-                self.wait_for(Reason::SourceUnavailable, detail);
+                self.wait_for(Reason::SourceUnavailable, Reason::SourceUnavailable.finding(detail));
                 Next::Reconnect
             }
             _ => {
-                self.wait_for(Reason::SourceRefused, detail);
+                self.wait_for(Reason::SourceRefused, Reason::SourceRefused.finding(detail));
                 Next::Retry
             }
         }
@@ -534,13 +536,14 @@ impl PulsarAttempt<'_> {
         AnchorWatch { job: self.job, cursor }
     }
 
-    fn wait_for(&self, reason: Reason, detail: String) {
+    fn wait_for(&self, reason: Reason, finding: Finding) {
         let (topic, remote) = self.job.link();
         let is_new = self.job.replication.progress().waiting.as_deref() != Some(reason.name());
         // Every unload causes it. The daemon and `replicate` log a stall that lasts.
         let is_routine = reason == Reason::SourceUnavailable;
-        self.job.replication.started(Phase::Waiting(reason, detail.clone()));
-        match self.job.replication.snapshot().state {
+        self.job.replication.started(Phase::Waiting(reason, Box::new(finding)));
+        let Assessment { state, detail, .. } = self.job.replication.assessment();
+        match state {
             _ if !is_new => {}
             ReplicationState::Blocked | ReplicationState::Retrying if !is_routine => {
                 self.job.warn(&detail)

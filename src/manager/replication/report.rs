@@ -1,9 +1,11 @@
 //! Describes a replication's state.
 
+use georepl_replicator::Reason as Stall;
 use georepl_replicator::metrics::ReplicationState;
 
 use super::{Last, Phase, Replication, State};
-use crate::manager::assess::{Activity, Assessment, Reason, Subject, assess, describe_pause};
+use crate::finding::Finding;
+use crate::manager::assess::{Activity, Assessment, Reason, Subject, assess, paused};
 use crate::manager::progress::{Counters, Progress, Snapshot};
 use crate::manager::stall;
 use crate::source::{CursorRecord, Link, ReplicationRecord, Stop};
@@ -38,7 +40,7 @@ impl Replication {
 
     /// `None` once it has stopped.
     pub(crate) fn activity(&self) -> Option<Activity> {
-        self.0.state.borrow().activity(self.link())
+        self.0.state.borrow().activity()
     }
 }
 
@@ -52,35 +54,34 @@ impl State {
             _ => None,
         };
         let cursor = CursorRecord { backlog: self.backlog(), ..CursorRecord::default() };
-        let loss = self.last.loss.clone().filter(|_| {
-            matches!(self.phase, Phase::Paused(..) | Phase::Waiting(Reason::Paused, _))
+        let activity = self.activity();
+        let loss = self.last.loss.as_deref().cloned().filter(|_| match &activity {
+            Some(Activity::Waiting { reason, .. }) => *reason == Reason::Paused,
+            Some(Activity::Running(it)) => matches!(it.why.reason, Stall::RemoteBehind { .. }),
+            _ => false,
         });
         let Last { gap, pulsar, .. } = &self.last;
         let loss = loss.or_else(|| {
             let evicted =
                 pulsar.evicted.as_ref().filter(|_| matches!(self.phase, Phase::Running(..)));
-            evicted.map(|it| it.description.clone())
+            evicted.map(|it| Finding::with_figures("evicted", &it.description))
         });
 
         let (gap, sync_problems) = (gap.clone(), pulsar.sync_problems().cloned().collect());
         let record = ReplicationRecord { cursor, stop, loss, gap, sync_problems, ..<_>::default() };
-        let subject = Subject { topic, remote, address: None, has_rules: false };
-        assess(
-            subject,
-            self.last.stalled_owner.as_deref().unwrap_or(&record),
-            self.activity((topic, remote)).as_ref(),
-        )
+        let subject = Subject { topic, remote, address: self.address.as_deref(), has_rules: false };
+        assess(subject, self.last.stalled_owner.as_deref().unwrap_or(&record), activity.as_ref())
     }
 
-    fn activity(&self, link: Link<'_>) -> Option<Activity> {
+    fn activity(&self) -> Option<Activity> {
         let since = self.since.elapsed();
-        let (reason, detail) = match &self.phase {
+        let (reason, finding) = match &self.phase {
             _ if self.finish.is_some() => return None,
             Phase::Stopped => return None,
             Phase::Running(replicator, _) => {
                 match (replicator.diagnose(), &self.last.pulsar.transaction) {
                     (it, Some(cause)) if it.state() == ReplicationState::Replicating => {
-                        (Reason::recorded("transaction-open"), cause.clone())
+                        (Reason::TRANSACTION_OPEN, Finding::with_figures("transaction-open", cause))
                     }
                     (it, _) => return Some(Activity::Running(it)),
                 }
@@ -92,22 +93,30 @@ impl State {
                     attempts: self.failures,
                 });
             }
-            Phase::Starting => (Reason::Starting, "opening the topic and its cursor".to_owned()),
-            Phase::Idle(..) => (Reason::Idle, IDLE.to_owned()),
-            Phase::Paused(..) => (Reason::Paused, describe_pause(link)),
-            Phase::Waiting(reason, detail) => (*reason, detail.clone()),
+            Phase::Starting => {
+                (Reason::Starting, Reason::Starting.finding("opening the topic and its cursor"))
+            }
+            Phase::Idle(..) => (Reason::Idle, Reason::Idle.finding(IDLE)),
+            Phase::Paused(..) => (Reason::Paused, paused()),
+            Phase::Waiting(reason, finding) => (*reason, *finding.clone()),
         };
-        Some(Activity::Waiting { reason, since, detail })
+        Some(Activity::Waiting { reason, since, finding })
     }
 
-    pub(super) fn progress(&self, link @ (topic, _): Link<'_>) -> Progress {
-        let Assessment { state, backlog, detail, .. } = self.assess(link);
+    pub(super) fn progress(&self, link @ (topic, remote): Link<'_>) -> Progress {
+        let found = self.assess(link);
+        let is_running = matches!(self.phase, Phase::Running(..));
+        let why = if is_running { found.explanation() } else { found.detail };
+        let Assessment { state, backlog, mut finding, .. } = found;
+        let own = |finding: &Finding| finding.clone().topic(topic).remote(remote);
+        let text = |finding: &Finding| own(finding).text(self.address.as_deref());
+        let gap = self.last.gap.as_ref().map(|gap| own(&gap.finding));
         let mut progress = Progress {
             backlog: backlog.unwrap_or(0),
             backlog_unknown: backlog.is_none(),
-            why: detail,
+            why,
             read_back_problem: self.last.read_back_problem.clone(),
-            gap: self.last.gap.as_ref().map(|gap| gap.text.clone()),
+            gap: gap.as_ref().map(text),
             ..self.counters().progress(topic)
         };
         match &self.phase {
@@ -117,16 +126,20 @@ impl State {
                 progress.retrying = stall::is_prolonged(&replicator.why());
             }
             Phase::Failed(error) => {
-                (progress.why, progress.failed) = (error.to_string(), Some(error.to_string()));
+                progress.why = text(&error.finding());
+                progress.failed = Some(progress.why.clone());
+                finding = gap.clone().into_iter().fold(own(&error.finding()), Finding::and);
             }
-            Phase::Waiting(Reason::OwnedElsewhere, cause) => progress.failed = Some(cause.clone()),
+            Phase::Waiting(Reason::OwnedElsewhere, cause) => progress.failed = Some(text(cause)),
             Phase::Waiting(reason, cause) => {
                 (progress.retrying, progress.waiting) = (true, Some(reason.name().to_owned()));
-                progress.failed = (state == ReplicationState::Blocked).then(|| cause.clone());
+                progress.failed = (state == ReplicationState::Blocked).then(|| text(cause));
             }
             Phase::Stopped => progress.why.clone_from(&self.last.why),
             Phase::Starting | Phase::Idle(..) | Phase::Paused(..) => {}
         }
+        let is_stalled = progress.retrying || progress.failed.is_some();
+        progress.finding = is_stalled.then_some(finding).or(gap).map(Box::new);
         progress
     }
 

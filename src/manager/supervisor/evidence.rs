@@ -13,8 +13,8 @@ use crate::error::Error;
 use crate::manager::job::Job;
 use crate::manager::stall;
 use crate::region::Region;
-use crate::source::region::checks;
 use crate::source::region::restores::Restores;
+use crate::source::region::{checks, loss};
 
 /// While a gap is open, or a write has failed.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -81,6 +81,7 @@ impl Evidence<'_> {
         }
         .gap();
         let has_gap = gap.is_some();
+        replication.set_loss(loss::unresolved(&self.cursor, remote.name()).await);
         // A single run has done its part. In a mesh, the next one returns the messages.
         if !options.until_drained {
             replication.set_gap(gap);
@@ -105,6 +106,15 @@ impl Evidence<'_> {
         let losses = self.losses.load(Ordering::Relaxed);
         if losses > 0 && (has_agreed || is_news) {
             checks::record(ledger, remote, losses).await?;
+        }
+        // A mistyped address, or another cluster of this name, must not replace the right one.
+        if has_agreed
+            && !stall::is_blocked(&replicator.why())
+            && let Ok(mut unrecorded) = self.job.remote.unrecorded_address.try_lock()
+            && let Some(address) = &*unrecorded
+        {
+            self.region.record_address(remote, address).await.map_err(Error::other)?;
+            *unrecorded = None;
         }
         Ok(())
     }

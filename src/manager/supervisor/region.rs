@@ -14,7 +14,8 @@ use tokio::time::{sleep, timeout};
 use super::evidence::{Evidence, Known};
 use super::predecessor::{continue_removed, is_recreated, predecessor_found};
 use crate::error::{Error, ErrorKind};
-use crate::manager::assess::{self, describe_mapping, describe_pause};
+use crate::finding::Finding;
+use crate::manager::assess::{self, mapped_elsewhere, paused};
 use crate::manager::attempt::options::{compare_options, refuse_forwardable};
 use crate::manager::attempt::recheck;
 use crate::manager::attempt::{Next, Outcome, STOPPED, drain, in_turn, missing, run_replicator};
@@ -121,7 +122,10 @@ impl<'a> RegionAttempt<'a> {
             () = replication.stop_requested() => None,
         };
         if let Some(owner) = owner {
-            replication.started(Phase::Waiting(assess::Reason::OwnedElsewhere, owner.to_string()));
+            let reason = assess::Reason::OwnedElsewhere;
+            let finding =
+                reason.finding(&owner).variant(format!("{} {}", owner.host, owner.process));
+            replication.started(Phase::Waiting(reason, Box::new(finding)));
             return Next::OwnedElsewhere(self.region.clone());
         }
         self.job.fail(error);
@@ -254,7 +258,7 @@ impl<'a> RegionAttempt<'a> {
         replication.set_loss(loss::unresolved(&cursor, remote.name()).await);
         replication.started(Phase::Paused(topic.clone(), cursor.mark_delete_offset()));
         match options.until_drained {
-            true => Err(Error::other(describe_pause(self.job.link()))),
+            true => Err(Error::found(paused())),
             false => Ok(Started::Paused(topic.clone())),
         }
     }
@@ -264,7 +268,7 @@ impl<'a> RegionAttempt<'a> {
         if !self.job.options.restore
             && let Some(earlier) = RunOptions::other_topic(&cursor.progress(), &remote_topic)
         {
-            let refusal = describe_mapping(&earlier, &remote_topic);
+            let refusal = mapped_elsewhere(&earlier, &remote_topic);
             // Other processes report only what is stored. A single run leaves no trace, unless the
             // earlier mapping may have been the mistake.
             let is_lasting = match self.job.options.until_drained {
@@ -272,9 +276,9 @@ impl<'a> RegionAttempt<'a> {
                 false => self.region.is_shared(),
             };
             if is_lasting {
-                stops::record_retry(cursor.ledger(), self.job.remote.name(), &refusal).await;
+                stops::record_retry(cursor.ledger(), self.job.remote.name(), &refusal.detail).await;
             }
-            return Err(Error::refusal(refusal));
+            return Err(Error::found(refusal));
         }
         if compare_options(self.job, cursor).await? {
             Box::pin(refuse_forwardable(self.job, cursor)).await?;
@@ -351,10 +355,14 @@ impl<'a> RegionAttempt<'a> {
             }
             (Outcome::Outdated, _) => (reason, Phase::Starting, Next::Reload),
             (Outcome::Blocked(cause), _) => {
-                let notes =
-                    loss::notes(cursor).await.into_iter().filter(|note| !cause.contains(note));
-                let cause = notes.fold(cause.clone(), |text, note| format!("{text}; {note}"));
-                (reason, Phase::Failed(Error::refusal(cause)), STOPPED)
+                let lost = loss::unresolved(cursor, remote).await;
+                let remedies = lost
+                    .filter(|_| !self.job.options.restore)
+                    .map(|it| it.remedies)
+                    .unwrap_or_default();
+                let found = Finding { remedies, ..Finding::new("failed", cause) };
+                let found = loss::notes(cursor).await.into_iter().fold(found, Finding::and);
+                (reason, Phase::Failed(Error::found(found)), STOPPED)
             }
             // It is retried, because a change at the remote can resolve it too.
             (Outcome::Crashed(cause), _) if failback::explain(&cursor.progress()).is_some() => {

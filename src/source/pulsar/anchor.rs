@@ -7,7 +7,8 @@ use georepl_replicator::pulsar::source::{AnchorState, Gap};
 use georepl_replicator::source::LogSource;
 
 use super::notes::Notes;
-use crate::source::{self, Link, RunOptions};
+use crate::finding::Finding;
+use crate::source::{self, RunOptions};
 
 #[derive(Clone)]
 pub(crate) struct Anchor {
@@ -94,9 +95,6 @@ impl Anchor {
     }
 }
 
-pub(crate) fn describe_gap(gap: Gap, (topic, remote): Link<'_>) -> source::Gap {
-    let effect = if gap.blocks() { "continue without them" } else { "dismiss this" };
-    let text =
-        format!("{gap}; to {effect}, run georepl skip {topic} --remote {remote} --gap --yes");
-    source::Gap { text, blocks: gap.blocks() }
+pub(crate) fn describe_gap(gap: Gap) -> source::Gap {
+    source::Gap::new(Finding::new("gap", gap).variant(format!("{:?}", gap.kind)), gap.blocks())
 }

@@ -32,6 +32,7 @@ use super::{
     TopicSource, never_replicated,
 };
 use crate::error::{Error, ErrorKind};
+use crate::finding::Finding;
 use crate::pattern::Pattern;
 
 pub(crate) const ORIGIN: Place = Place { ledger: LedgerId(0), entries: 0 };
@@ -126,10 +127,12 @@ impl TopicSource for ClusterSource {
                 shard: notes.shard.clone(),
                 read_path: notes.read_path.clone().filter(|_| owner.is_some()),
                 owner,
-                loss: super::remote_loss(&progress).or_else(|| evicted.map(describe_evicted)),
+                loss: super::remote_loss(&progress).or_else(|| {
+                    evicted.map(|it| Finding::with_figures("evicted", describe_evicted(it)))
+                }),
                 lost_entries: lost_before(&ledgers, &progress, place),
                 resent: resent(&ledgers, &progress, place),
-                gap: gap.map(|gap| describe_gap(gap, (topic, &remote))),
+                gap: gap.map(describe_gap),
                 sync_problems: notes
                     .subscription_problem()
                     .into_iter()
@@ -369,7 +372,7 @@ impl TopicSource for ClusterSource {
         let lacking = selected.into_iter().filter(|(_, it)| it.missing > 0 && needs_sync(it));
         let lacking =
             lacking.filter_map(|(name, it)| Some(format!("subscription {name}: {}", it.problem?)));
-        let gap = gap.map(|gap| describe_gap(gap, (topic, remote)).text);
+        let gap = gap.map(|gap| describe_gap(gap).finding.detail);
         let problems = gap.into_iter().chain(history).chain(reset).chain(lacking).collect();
         Ok(Replicated { mark_delete: mark_delete(&ledgers, place), progress, problems, ..found })
     }

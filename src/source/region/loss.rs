@@ -5,13 +5,15 @@ use georepl_replicator::failback::{self, RestoreState};
 
 use super::stops;
 use crate::error::Error;
+use crate::finding::{Finding, Remedy};
 use crate::source::{RunOptions, remote_loss};
 
 /// The loss on either side that the last handshake revealed, unless an operator has resolved it.
-pub(crate) async fn unresolved(cursor: &ManagedCursor, remote: &str) -> Option<String> {
+pub(crate) async fn unresolved(cursor: &ManagedCursor, remote: &str) -> Option<Finding> {
+    let can_resend = || failback::last_kept(&cursor.progress()).is_ok();
     match remote_loss(&cursor.progress()) {
-        None => conflict(cursor, remote).await,
-        loss => loss,
+        Some(loss) => Some(loss.remedy(can_resend().then_some(Remedy::Resend))),
+        None => Some(Finding::with_figures("source-loss", conflict(cursor, remote).await?)),
     }
 }
 
@@ -52,9 +54,11 @@ pub(crate) async fn unrecoverable(cursor: &ManagedCursor) -> Option<(String, u64
 }
 
 /// The [`unrecoverable`] entries, and the cause of a blocked failback.
-pub(crate) async fn notes(cursor: &ManagedCursor) -> Vec<String> {
-    let failback = failback::explain(&cursor.progress()).map(str::to_owned);
-    unrecoverable(cursor).await.into_iter().map(|(text, _)| text).chain(failback).collect()
+pub(crate) async fn notes(cursor: &ManagedCursor) -> Vec<Finding> {
+    let deleted =
+        unrecoverable(cursor).await.map(|it| Finding::with_figures("unrecoverable", it.0));
+    let failback = failback::explain(&cursor.progress()).map(|it| Finding::new("failback", it));
+    deleted.into_iter().chain(failback).collect()
 }
 
 /// `left` is the last entry that the remote still has, and `last` the last that it confirmed.

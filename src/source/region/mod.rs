@@ -186,7 +186,7 @@ impl TopicSource for RegionSource {
         let cursor = &*lookup::cursor_for(&ledger, remote, Mode::DryRun).await?;
         let progress = cursor.progress();
         let restores = Restores { state, cursor, local: self.name(), remote };
-        problems.extend(restores.gap().map(|gap| gap.text));
+        problems.extend(restores.gap().map(|gap| gap.finding.detail));
         // The copies of entries that the source has lost would pass for those of trimmed ones.
         problems.extend(loss::conflict(cursor, remote).await);
         problems.extend(loss::unrecoverable(cursor).await.map(|(text, _)| text));
@@ -271,7 +271,8 @@ pub(crate) async fn replication(
     if !lookup::has_cursor(ledger, remote) {
         let backlog = Some(ledger.end().since(ledger.start()));
         let cursor = CursorRecord { name, backlog, ..CursorRecord::default() };
-        return ReplicationRecord { cursor, lacks_position: true, ..none };
+        let remote_address = region.address_of(remote).await;
+        return ReplicationRecord { cursor, remote_address, lacks_position: true, ..none };
     }
     let (cursor, open) = cursor(ledger, name).await;
     let Some(open) = open else { return ReplicationRecord { cursor, ..none } };
@@ -306,8 +307,7 @@ async fn stored_with(
         resent: moves::resent(cursor),
         notes: loss::notes(cursor).await,
         gap,
-        can_resend: cursor.progress().loss.is_some()
-            && failback::last_kept(&cursor.progress()).is_ok(),
+        remote_address: region.address_of(remote).await,
         is_restoring: restores::is_in_progress(cursor),
         is_unchecked: checks::is_due(region, cursor, remote).await?,
         options,

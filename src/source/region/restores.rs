@@ -11,6 +11,7 @@ use georepl_replicator::message::Frame;
 
 use super::search::resolve_position;
 use crate::error::Error;
+use crate::finding::Finding;
 use crate::region::Region;
 use crate::source::{Gap, RunOptions};
 
@@ -32,7 +33,7 @@ pub(super) fn describe_unfinished(state: &RestoreState) -> Option<String> {
 }
 
 /// Warns of the topics that a replaced and restored region has not connected to. It may not know them.
-pub(crate) fn describe_forgotten(senders: &[(String, Sender)]) -> Vec<String> {
+pub(crate) fn describe_forgotten(senders: &[(String, Sender)]) -> Vec<Finding> {
     let mut latest = BTreeMap::<&str, &Sender>::new();
     for (_, sender) in senders {
         if sender.log > latest.get(&*sender.cluster).map_or(0, |known| known.log) {
@@ -44,10 +45,11 @@ pub(crate) fn describe_forgotten(senders: &[(String, Sender)]) -> Vec<String> {
         if *has_published
             && latest.get(&**cluster).is_some_and(|restored| restored.instance != *instance)
         {
-            warnings.push(format!(
-                "topic {topic}: {cluster} was restored and has not replicated it since; restore it from \
+            let detail = format!(
+                "{cluster} was restored and has not replicated it since; restore it from \
                  here if {cluster} lacks it, and then replicate it from {cluster}"
-            ));
+            );
+            warnings.push(Finding::new("not-restored", detail).topic(&**topic));
         }
     }
     warnings
@@ -88,11 +90,7 @@ impl Restores<'_> {
             ),
             None => return None,
         };
-        let topic = shlex::try_quote(cursor.ledger().name()).unwrap_or_default();
-        let text = format!(
-            "{finding}, or do without them with georepl skip --gap --yes --remote {remote} {topic}"
-        );
-        Some(Gap { text, blocks: false })
+        Some(Gap::new(Finding::new("gap", finding), false))
     }
 
     /// Describes the messages before `end` that have arrived since a spare was restored, unless they are

@@ -112,9 +112,9 @@ fn each_fact_has_its_blocker_or_warning() {
         (|it| it.remote = RemoteTopic::Terminated, "differs"),
         (|it| it.remote = RemoteTopic::TerminatedLikeSource, "warning"),
         (|it| it.run().anchor = None, "not-copied"),
-        (|it| it.run().failure = Some("schemas".into()), "not-copied"),
+        (|it| it.run().failure = Some(Finding::new("test", "schemas")), "not-copied"),
         (|it| (it.anchor().place, it.anchor().backlog) = (place(8), 1), "not-copied"),
-        (|it| it.anchor().gap = Some("gap".into()), "gap"),
+        (|it| it.anchor().gap = Some(Finding::new("test", "gap")), "gap"),
         (|it| it.anchor().has_filtered = true, "warning"),
         (|it| it.lost_copies = Some("deleted".into()), "differs"),
         (|it| it.is_compacted = true, "warning"),
@@ -180,8 +180,8 @@ fn dry_run_reports_what_a_real_one_would_create() {
 #[test]
 fn accepting_a_gap_covers_the_failure_and_the_difference_that_it_causes() {
     let gap = |facts: &mut Facts| {
-        facts.anchor().gap = Some("gap".into());
-        facts.run().failure = Some("stalled".into());
+        facts.anchor().gap = Some(Finding::new("test", "gap"));
+        facts.run().failure = Some(Finding::new("test", "stalled"));
         facts.differences.push("gap".into());
     };
     check(|_| {}, &[(gap, "gap")]);
@@ -230,7 +230,7 @@ fn rehearsal_blocks_only_for_what_a_stop_will_not_cure() {
         (|it| live(it).anchor().is_running = false, "warning"),
         (|it| live(it).source.clients.inbound.push(client("north")), "warning"),
         (|it| live(it).cost().would_lose = 3, "would-lose"),
-        (|it| live(it).run().failure = Some("paused".into()), "not-copied"),
+        (|it| live(it).run().failure = Some(Finding::new("test", "paused")), "not-copied"),
         (|it| live(it).remote_clients.consumers.push(client("app")), "consumer-connected"),
         (|it| live(it).report().missing = 1, "differs"),
     ];

@@ -7,40 +7,47 @@ use std::time::{Duration, SystemTime};
 
 use futures::FutureExt;
 use georepl::Absent;
+use georepl::admin::Status;
 use serde_json::{Value, json};
 
 use super::connection::call;
 use super::show;
+use super::view::View;
 use crate::cli::args::Output;
 use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
 use crate::config::Location;
 use crate::control::Failure;
-use crate::control::protocol::Command;
+use crate::control::protocol::{Command, Globs};
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
 
+pub(super) struct Request {
+    pub(super) location: Location,
+    pub(super) topics: Vec<String>,
+    pub(super) globs: Globs,
+    pub(super) is_verbose: bool,
+}
+
 pub(super) async fn run(
-    location: &Location,
-    command: Command,
+    request: &Request,
     output: &Output,
-    is_verbose: bool,
     interrupt: Interrupt,
 ) -> Result<Health, Failure> {
-    show::print(&read(location, command, interrupt).await?, output, format(is_verbose))
+    show::print(&read(request, interrupt).await?, output, |out, it| write(out, request, it))
 }
 
-fn format(is_verbose: bool) -> show::Format<georepl::admin::Status> {
-    if is_verbose { text::verbose } else { text::summary }
+fn write(out: &mut dyn Write, request: &Request, report: &Status) -> io::Result<Health> {
+    View::new(Some(&request.location), request.is_verbose)
+        .selected(&request.topics, &request.globs, report.topics.iter().map(|it| &it.topic))
+        .fit(out, |out, view| text::write(out, report, view))
 }
 
-async fn read(
-    location: &Location,
-    command: Command,
-    interrupt: Interrupt,
-) -> Result<Value, Failure> {
-    let mut report = call(location, Absent::Refuse, command, interrupt).await?;
+async fn read(request: &Request, interrupt: Interrupt) -> Result<Value, Failure> {
+    let command =
+        Command::Status { topics: request.topics.clone() }.matching(request.globs.clone());
+    let mut report = call(&request.location, Absent::Refuse, command, interrupt).await?;
     // This process owned the region only for this command.
     if report["process"] == std::process::id() {
         report["process"] = Value::Null;
@@ -50,17 +57,15 @@ async fn read(
 
 /// Returns the last result. It owns the region only during a round, so that a daemon can restart.
 pub(super) async fn watch(
-    location: &Location,
-    command: Command,
+    request: &Request,
     output: &Output,
-    is_verbose: bool,
     mut interrupt: Interrupt,
 ) -> Result<Health, Failure> {
-    let mut report = Ok(read(location, command.clone(), interrupt.clone()).await?);
+    let mut report = Ok(read(request, interrupt.clone()).await?);
     loop {
         let (mut text, now) = (Vec::new(), humantime::format_rfc3339_seconds(SystemTime::now()));
         let health = match &report {
-            Ok(report) => format(is_verbose)(&mut text, &show::parse(report)?),
+            Ok(report) => write(&mut text, request, &show::parse(report)?),
             Err(failure) => writeln!(text, "{failure}").map(|()| Health::Unhealthy),
         };
         let (health, text) =
@@ -82,7 +87,7 @@ pub(super) async fn watch(
         if tokio::time::timeout(WATCH_INTERVAL, interrupt.wait()).await.is_ok() {
             return Ok(health);
         }
-        report = read(location, command.clone(), interrupt.clone()).await;
+        report = read(request, interrupt.clone()).await;
         if interrupt.wait().now_or_never().is_some() {
             return Ok(health);
         }

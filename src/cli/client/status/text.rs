@@ -1,64 +1,163 @@
 //! Writes the report of `status` for people.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
 use std::io::{self, Write};
 use std::time::{Duration, UNIX_EPOCH};
 
-use georepl::admin::{Arrival, Status, TopicStatus};
+use georepl::__private::{Finding, finding_of_cursor, quote, warnings_of_status};
+use georepl::admin::{Arrival, BookieState, CursorStatus, Status, TopicStatus};
 use georepl::cursor::OWN_CURSORS;
-use georepl::replicator::pulsar::partition_of;
 
-use super::super::layout::table;
-use super::super::show::{by_text, name};
+use crate::cli::client::layout::table;
+use crate::cli::client::show::name;
+use crate::cli::client::totals::{Cell, Row, summarize};
+use crate::cli::client::view::View;
 use crate::cli::exit::Health;
 
-pub(super) fn verbose(out: &mut dyn Write, report: &Status) -> io::Result<Health> {
-    write(out, report, true)
+const LEDGERS_SHOWN: usize = 8;
+
+pub(super) fn write(out: &mut dyn Write, report: &Status, view: &View) -> io::Result<Health> {
+    let Status { region, process, topics, .. } = report;
+    match process {
+        _ if report.pulsar => writeln!(
+            out,
+            "Pulsar cluster {region}; a backlog counts entries, which can be batches"
+        )?,
+        Some(process) => writeln!(out, "region {region}, owned by process {process}")?,
+        None => writeln!(out, "region {region}, not owned by another process")?,
+    }
+
+    if !report.pulsar {
+        storage(out, report, view)?;
+    }
+    let mut section = |title: &str, header: &[&str], rows: &dyn Fn(&TopicStatus) -> Vec<Row>| {
+        let mut table = summarize(header, topics.iter().flat_map(rows).collect(), view);
+        table.omit_columns(1, "");
+        if table.is_empty() { Ok(()) } else { writeln!(out, "{title}{table}") }
+    };
+    let header =
+        ["topic", "state", "entries", "bytes", "cursor", "mark-delete", "backlog", "quarantine"];
+    section("", &header, &|topic| cursors(topic, report.pulsar))?;
+    section("received:\n", &["topic", "peer", "last arrival"], &arrivals)?;
+    section("", &["topic", "cursor", "shard", "process", "reads from"], &|topic| {
+        processes(topic, view)
+    })?;
+    let header =
+        ["topic", "cursor", "subscription", "would lose", "would repeat", "would skip", "problem"];
+    section("entries after a failover now:\n", &header, &failovers)?;
+    if topics.is_empty() {
+        writeln!(out, "no topics")?;
+    }
+
+    view.findings(out, "", &findings(topics))?;
+    view.findings(out, "warning: ", &warnings_of_status(report))?;
+    Ok(if report.healthy { Health::Healthy } else { Health::Unhealthy })
 }
 
-/// Adds up the partitions of a topic that differ only in their counts.
-pub(super) fn summary(out: &mut dyn Write, report: &Status) -> io::Result<Health> {
-    let mut alike = BTreeMap::<_, Vec<_>>::new();
-    for it in &report.topics {
-        let topic = partition_of(&it.topic).map_or(&*it.topic, |(topic, _)| topic);
-        alike.entry((topic, shape(it))).or_default().push(it);
+fn storage(out: &mut dyn Write, report: &Status, view: &View) -> io::Result<()> {
+    let Status { bookies, under_replicated_ledgers: ledgers, .. } = report;
+    let is_cut = bookies.len().max(report.topics.len()) > view.limit;
+    let (hidden, shown): (Vec<_>, Vec<_>) =
+        bookies.iter().partition(|it| is_cut && it.state == BookieState::Writable);
+    let mut rows = table(&["bookie", "state", "reason"]);
+    for it in shown {
+        rows.add_row([&it.bookie, &name(it.state), &it.reason.clone().unwrap_or_default()]);
     }
-    if alike.len() == report.topics.len() {
-        return verbose(out, report);
+    if !rows.is_empty() {
+        writeln!(out, "{rows}")?;
     }
-    let mut summary = report.clone();
-    summary.topics =
-        alike.into_iter().map(|((topic, _), partitions)| sum(topic, &partitions)).collect();
-    write(out, &summary, false)
+    if is_cut {
+        writeln!(out, "writable bookies: {} of {}", hidden.len(), bookies.len())?;
+    }
+    if !ledgers.is_empty() {
+        let first =
+            Vec::from_iter(ledgers.iter().take(LEDGERS_SHOWN).map(u64::to_string)).join(" ");
+        let (more, checked) = match ledgers.len().saturating_sub(LEDGERS_SHOWN) {
+            0 => (String::new(), format!(" {first}")),
+            more => (format!(" and {more} more"), String::new()),
+        };
+        let region = quote(view.scope().source.as_deref().unwrap_or_default());
+        writeln!(
+            out,
+            "under-replicated ledgers: {first}{more}; see georepl ledger check{checked} --region {region}"
+        )?;
+    }
+    Ok(())
 }
 
-/// What the tables show of a partition, apart from its name, counts, times and ports.
-fn shape(partition: &TopicStatus) -> String {
-    let TopicStatus { state, reason, unowned, incomplete_backup, .. } = partition;
-    let peers = Vec::from_iter(partition.received.iter().map(|it| &it.peer));
-    let mut shape = format!("{:?}", (state, reason, peers, unowned, incomplete_backup));
-    for it in &partition.cursors {
-        let process =
-            it.owner.as_deref().map(host).filter(|_| it.shard.is_some() || it.read_path.is_some());
-        let problems =
-            Vec::from_iter(it.subscriptions.iter().map(|it| (&it.subscription, &it.problem)));
-        shape += &format!(
-            "{:?}",
-            (
-                &it.cursor,
-                &it.reason,
-                it.paused,
-                it.retrying,
-                it.backlog.is_some(),
-                &it.quarantine,
-                &it.shard,
-                &it.read_path,
-                process,
-                problems
-            )
-        );
+fn findings(topics: &[TopicStatus]) -> Vec<Finding> {
+    let (mut found, mut cursors) = (Vec::new(), Vec::new());
+    for it in topics {
+        let refusal = it.reason.iter().map(|why| Finding::new(&it.state, why).context(&it.state));
+        let backup = it.incomplete_backup.iter().map(|why| Finding::new("incomplete-backup", why));
+        found.extend(refusal.chain(backup).map(|finding| finding.topic(&*it.topic)));
+        cursors.extend(it.cursors.iter().map(|cursor| (&*it.topic, cursor)));
     }
-    shape
+    cursors.sort_by_key(|(_, cursor)| Reverse(severity(cursor)));
+    found.extend(
+        cursors.into_iter().filter_map(|(topic, it)| Some(finding_of_cursor(it)?.topic(topic))),
+    );
+    found
+}
+
+fn severity(cursor: &CursorStatus) -> [u64; 2] {
+    let is_notable =
+        cursor.reason.is_some() || cursor.retrying || cursor.paused || cursor.quarantine.is_some();
+    [is_notable.into(), cursor.backlog.unwrap_or(0)]
+}
+
+fn cursors(topic: &TopicStatus, is_pulsar: bool) -> Vec<Row> {
+    // Internal cursors are shown only if they have a problem.
+    let is_shown = |it: &&CursorStatus| {
+        is_pulsar || !it.cursor.starts_with(OWN_CURSORS) || it.reason.is_some()
+    };
+    let mut own =
+        [Cell::Text(topic.state.clone()), Cell::count(topic.entries), Cell::count(topic.bytes)];
+    let mut row = |of_cursor: [Cell; 4], mut severity: [u64; 2]| {
+        severity[0] += u64::from(topic.reason.is_some());
+        // Only the first row has the topic's own columns.
+        let own = std::mem::replace(&mut own, [Cell::EMPTY; 3]);
+        Row {
+            topic: topic.topic.clone(),
+            cells: own.into_iter().chain(of_cursor).collect(),
+            severity,
+        }
+    };
+    let mut rows = Vec::new();
+    for it in topic.cursors.iter().filter(is_shown) {
+        let cells = [
+            Cell::Text(format!("{}{}", it.cursor, if it.paused { ", paused" } else { "" })),
+            Cell::Position(it.mark_delete.map_or_else(|| "none".into(), |at| at.to_string())),
+            Cell::Count(it.backlog),
+            it.quarantine.as_ref().map_or(Cell::EMPTY, |it| Cell::count(it.entries as u64)),
+        ];
+        rows.push(row(cells, severity(it)));
+    }
+    if rows.is_empty() {
+        rows.push(row([Cell::EMPTY; 4], [0, 0]));
+    }
+    rows
+}
+
+/// The shards and the read paths of a Pulsar source, if it uses either.
+fn processes(topic: &TopicStatus, view: &View) -> Vec<Row> {
+    let row = |texts: [&str; 4]| Row {
+        topic: topic.topic.clone(),
+        cells: texts.map(|it| Cell::Text(it.into())).into(),
+        severity: [topic.unowned.len() as u64, 0],
+    };
+    let mut rows = Vec::new();
+    for it in topic.cursors.iter().filter(|it| it.shard.is_some() || it.read_path.is_some()) {
+        let process = it.owner.as_deref().unwrap_or("none");
+        let process = if view.is_verbose { process } else { host(process) };
+        let path = it.read_path.as_deref().or_else(|| it.owner.as_ref().map(|_| "broker"));
+        let shard = it.shard.as_deref().unwrap_or_default();
+        rows.push(row([&it.cursor, shard, process, path.unwrap_or_default()]));
+    }
+    if topic.cursors.is_empty() && !topic.unowned.is_empty() {
+        rows.push(row(["none", "", "none", ""]));
+    }
+    rows
 }
 
 /// One process has many connections to a broker, each with its own port.
@@ -69,191 +168,31 @@ fn host(owner: &str) -> &str {
     }
 }
 
-fn sum(topic: &str, partitions: &[&TopicStatus]) -> TopicStatus {
-    let mut sum = partitions[0].clone();
-    for partition in &partitions[1..] {
-        sum.topic = format!("{topic} ({} partitions)", partitions.len());
-        sum.entries += partition.entries;
-        sum.bytes += partition.bytes;
-        for (sum, arrival) in sum.received.iter_mut().zip(&partition.received) {
-            sum.last_arrival = sum.last_arrival.max(arrival.last_arrival);
-        }
-        for (sum, cursor) in sum.cursors.iter_mut().zip(&partition.cursors) {
-            sum.owner = cursor.owner.as_deref().map(|owner| host(owner).into());
-            sum.backlog = sum.backlog.zip(cursor.backlog).map(|(a, b)| a + b);
-            for (sum, cost) in sum.subscriptions.iter_mut().zip(&cursor.subscriptions) {
-                sum.would_lose += cost.would_lose;
-                sum.would_repeat += cost.would_repeat;
-                sum.would_skip += cost.would_skip;
-            }
-        }
-    }
-    sum
+fn arrivals(topic: &TopicStatus) -> Vec<Row> {
+    let row = |Arrival { peer, last_arrival, .. }: &Arrival| {
+        let time = last_arrival.map(|ms| UNIX_EPOCH + Duration::from_millis(ms));
+        let age = time.and_then(|time| time.elapsed().ok()).unwrap_or_default();
+        let time = time.map(|time| humantime::format_rfc3339_seconds(time).to_string());
+        let cells = vec![Cell::Text(peer.clone()), Cell::Time(time)];
+        Row { topic: topic.topic.clone(), cells, severity: [0, age.as_secs()] }
+    };
+    topic.received.iter().map(row).collect()
 }
 
-fn write(out: &mut dyn Write, report: &Status, shows_positions: bool) -> io::Result<Health> {
-    let Status {
-        region,
-        process,
-        healthy,
-        bookies,
-        under_replicated_ledgers,
-        topics,
-        warnings,
-        ..
-    } = report;
-    match process {
-        _ if report.pulsar => writeln!(
-            out,
-            "Pulsar cluster {region}; a backlog counts entries, which can be batches"
-        )?,
-        Some(process) => writeln!(out, "region {region}, owned by process {process}")?,
-        None => writeln!(out, "region {region}, not owned by another process")?,
-    }
-    let mut rows = table(&["bookie", "state", "reason"]);
-    for bookie in bookies {
-        let reason = bookie.reason.clone().unwrap_or_default();
-        rows.add_row([&bookie.bookie, &name(bookie.state), &reason]);
-    }
-    if !report.pulsar {
-        writeln!(out, "{rows}")?;
-    }
-    if !under_replicated_ledgers.is_empty() {
-        const SHOWN: usize = 8;
-        let ledgers =
-            Vec::from_iter(under_replicated_ledgers.iter().take(SHOWN).map(u64::to_string))
-                .join(" ");
-        let more = if under_replicated_ledgers.len() > SHOWN { " and more" } else { "" };
-        writeln!(
-            out,
-            "under-replicated ledgers: {ledgers}{more}; see georepl ledger check {ledgers}"
-        )?;
-    }
-    let mut rows = table(&[
-        "topic",
-        "state",
-        "entries",
-        "bytes",
-        "cursor",
-        "mark-delete",
-        "backlog",
-        "quarantine",
-    ]);
-    let mut reasons = Vec::new();
-    for topic in topics {
-        reasons.extend(
-            topic
-                .reason
-                .as_ref()
-                .map(|reason| (&*topic.topic, format!("{}: {reason}", topic.state))),
-        );
-        reasons.extend(topic.incomplete_backup.clone().map(|text| (&*topic.topic, text)));
-        let state = topic.state.clone();
-        let mut first =
-            [topic.topic.clone(), state, topic.entries.to_string(), topic.bytes.to_string()];
-        // Internal cursors are shown only if they have a problem.
-        let cursors = topic.cursors.iter();
-        let mut cursors = cursors
-            .filter(|it| {
-                report.pulsar || !it.cursor.starts_with(OWN_CURSORS) || it.reason.is_some()
-            })
-            .peekable();
-        if cursors.peek().is_none() {
-            rows.add_row(first.clone());
-        }
-        for cursor in cursors {
-            let mark_delete = match cursor.mark_delete {
-                _ if !shows_positions => String::new(),
-                Some(at) => at.to_string(),
-                None => "none".into(),
-            };
-            let backlog = match cursor.backlog {
-                Some(backlog) if cursor.paused => format!("{backlog}, paused"),
-                Some(backlog) => backlog.to_string(),
-                None => "unknown".into(),
-            };
-            reasons.extend(
-                cursor
-                    .reason
-                    .as_ref()
-                    .map(|reason| (&*topic.topic, format!("{}: {reason}", cursor.cursor))),
-            );
-            if cursor.retrying {
-                let text = format!("{}: stalled and retrying; see georepl why", cursor.cursor);
-                reasons.push((&*topic.topic, text));
-            }
-            let quarantine = cursor.quarantine.as_ref();
-            let quarantine = quarantine.map_or_else(String::new, |it| it.entries.to_string());
-            let rest = [cursor.cursor.clone(), mark_delete, backlog, quarantine];
-            rows.add_row(first.clone().into_iter().chain(rest));
-            // Only the first row has these columns.
-            first = Default::default();
+fn failovers(topic: &TopicStatus) -> Vec<Row> {
+    let mut rows = Vec::new();
+    for cursor in &topic.cursors {
+        for it in &cursor.subscriptions {
+            let counts = [it.would_lose, it.would_repeat, it.would_skip];
+            let mut cells =
+                vec![Cell::Text(cursor.cursor.clone()), Cell::Text(it.subscription.clone())];
+            cells.extend(counts.map(Cell::count));
+            cells.push(Cell::Text(it.problem.clone().unwrap_or_default()));
+            let severity = [it.problem.is_some().into(), counts.iter().sum()];
+            rows.push(Row { topic: topic.topic.clone(), cells, severity });
         }
     }
-    if !shows_positions {
-        rows.omit_columns(1, "");
-    }
-    writeln!(out, "{rows}")?;
-    by_text(out, reasons)?;
-    arrivals(out, report)?;
-    processes(out, report)?;
-    failovers(out, report)?;
-    for warning in warnings {
-        writeln!(out, "warning: {warning}")?;
-    }
-    Ok(if *healthy { Health::Healthy } else { Health::Unhealthy })
-}
-
-/// The shards and the read paths of a Pulsar source, if it uses either.
-fn processes(out: &mut dyn Write, report: &Status) -> io::Result<()> {
-    let mut rows = table(&["topic", "cursor", "shard", "process", "reads from"]);
-    for topic in &report.topics {
-        for it in topic.cursors.iter().filter(|it| it.shard.is_some() || it.read_path.is_some()) {
-            let process = it.owner.as_deref().unwrap_or("none");
-            let path = it.read_path.as_deref().or_else(|| it.owner.as_ref().map(|_| "broker"));
-            let shard = it.shard.as_deref().unwrap_or_default();
-            rows.add_row([&*topic.topic, &it.cursor, shard, process, path.unwrap_or_default()]);
-        }
-        if topic.cursors.is_empty() && !topic.unowned.is_empty() {
-            rows.add_row([&*topic.topic, "none", "", "none", ""]);
-        }
-    }
-    if rows.is_empty() { Ok(()) } else { writeln!(out, "{rows}") }
-}
-
-fn arrivals(out: &mut dyn Write, report: &Status) -> io::Result<()> {
-    let mut rows = table(&["topic", "peer", "last arrival"]);
-    for topic in &report.topics {
-        for Arrival { peer, last_arrival, .. } in &topic.received {
-            let time = last_arrival.map(|ms| UNIX_EPOCH + Duration::from_millis(ms));
-            let time = time.map(|time| humantime::format_rfc3339_seconds(time).to_string());
-            rows.add_row([&topic.topic, peer, time.as_deref().unwrap_or("unknown")]);
-        }
-    }
-    if rows.is_empty() { Ok(()) } else { writeln!(out, "received:\n{rows}") }
-}
-
-fn failovers(out: &mut dyn Write, report: &Status) -> io::Result<()> {
-    let mut rows = table(&[
-        "topic",
-        "cursor",
-        "subscription",
-        "would lose",
-        "would repeat",
-        "would skip",
-        "problem",
-    ]);
-    for topic in &report.topics {
-        for cursor in &topic.cursors {
-            for it in &cursor.subscriptions {
-                let names = [&topic.topic, &cursor.cursor, &it.subscription].map(String::clone);
-                let counts =
-                    [it.would_lose, it.would_repeat, it.would_skip].map(|it| it.to_string());
-                rows.add_row(names.into_iter().chain(counts).chain(it.problem.clone()));
-            }
-        }
-    }
-    if rows.is_empty() { Ok(()) } else { writeln!(out, "entries after a failover now:\n{rows}") }
+    rows
 }
 
 #[cfg(test)]
@@ -276,9 +215,9 @@ mod tests {
         });
         let report = json!({ "region": "west", "healthy": true, "bookies": [], "topics": topics });
         let mut out = Vec::new();
-        summary(&mut out, &serde_json::from_value(report).unwrap()).unwrap();
+        write(&mut out, &serde_json::from_value(report).unwrap(), &View::new(None, false)).unwrap();
         let text = String::from_utf8(out).unwrap();
-        for part in ["t (2 partitions)", "1970-01-01T00:00:01Z", "t-partition-2", "b:4001"] {
+        for part in ["t (2 partitions)", "1970-01-01T00:00:02Z", "t-partition-2", " b "] {
             assert!(text.contains(part), "{part}: {text}");
         }
         assert!(!text.contains("a:400"), "{text}");

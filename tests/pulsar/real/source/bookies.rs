@@ -291,7 +291,7 @@ fn status_follows_a_reload_that_changes_the_selection_of_one_shard() {
     until_status(2, true);
     first.reload(&config("1", "*"));
     let warning = &until_status(3, false)["warnings"][0];
-    assert!(warning.as_str().unwrap().contains("1 partitions of shard 2/2"), "{warning}");
+    assert!(warning.as_str().unwrap().contains("1 partition of shard 2/2"), "{warning}");
 
     // Only the anchor that was open during the reload can tell of the wider selection.
     let second: Shard = "2/2".parse().unwrap();

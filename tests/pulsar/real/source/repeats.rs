@@ -23,8 +23,8 @@ impl Route<'_> {
 
     pub(super) fn seek_as_advised(&self, refusal: &str) {
         let (_, advice) = refusal.split_once("georepl seek ").expect("it has a remedy");
-        let (advice, _) = advice.split_once(',').expect("a sentence follows");
-        self.shell.run(&format!("seek {advice} --region {}", self.west), 0);
+        let words = advice.lines().next().and_then(shlex::split).expect("it ends the line");
+        self.shell.run(&format!("seek {}", words.join(" ")), 0);
     }
 
     /// The failure of a command on one topic.

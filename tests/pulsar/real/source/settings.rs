@@ -501,7 +501,7 @@ fn message_that_an_entry_filter_withholds_blocks_until_filters_are_accepted() {
         clusters.java(format!("produce west {topic} --from 2 --count 2 --properties for=app"));
     }
     route.produce(&topics[0], 4..5);
-    assert_eq!(route.refusal(&topics.join(" ")).matches("is not replicated").count(), 2);
+    assert_eq!(route.refusal(&topics.join(" ")).matches(": not replicated").count(), 2);
     route.shell.run(&route.line("verify", &topics[1]), 1);
     let table = route.topic("table");
     clusters.java(format!("produce west {table} --key a --properties for=__compaction"));

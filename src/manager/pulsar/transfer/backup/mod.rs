@@ -231,7 +231,7 @@ struct Reading {
 impl Reading {
     fn of(cursor: &PulsarCursor, awaited: Option<Place>) -> Self {
         let gap = cursor.gap().map(|gap| gap.to_string());
-        Self { awaited, lacks: gap.or_else(|| remote_loss(&cursor.progress())) }
+        Self { awaited, lacks: gap.or_else(|| remote_loss(&cursor.progress()).map(|it| it.detail)) }
     }
 
     fn step(&self, topic: &str) -> Step {

@@ -53,7 +53,7 @@ impl PulsarTransfer for Migration<'_> {
         let Ok(true) = round_trip.would_fill_quota().await else { return Ok(()) };
         Err(Error::refusal(format!(
             "{remote} still has georepl's subscription for {name}, which would retain every copy until \
-             the backlog quota blocks producers; run georepl remote remove {name} there, or keep \
+             the backlog quota blocks producers; delete it there with georepl remote remove, or keep \
              replicating in that direction too"
         )))
     }

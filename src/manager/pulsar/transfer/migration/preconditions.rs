@@ -19,7 +19,8 @@ use georepl_replicator::verify::{
 use tokio::time::Instant;
 
 use crate::error::{Error, ErrorKind};
-use crate::manager::assess::{describe_mapping, describe_pause};
+use crate::finding::{Finding, Remedy};
+use crate::manager::assess::{mapped_elsewhere, paused};
 use crate::manager::pulsar::transfer::parts::merges::{DELETE, Original, refuse_merge};
 use crate::manager::pulsar::transfer::parts::repeats::{
     Digests, Reading, describe_unsearched, overlaps,
@@ -85,10 +86,10 @@ impl Pair<'_> {
             if let Some(obstacle) =
                 anchor.obstacle(self.there).or_else(|| anchor.gap.map(Obstacle::Gap))
             {
-                return Err(Error::refusal(match obstacle {
-                    Obstacle::Paused => describe_pause(self.link),
-                    Obstacle::MappedTo(earlier) => describe_mapping(&earlier, self.there),
-                    Obstacle::Gap(gap) => describe_gap(gap, self.link).text,
+                return Err(Error::found(match obstacle {
+                    Obstacle::Paused => paused(),
+                    Obstacle::MappedTo(earlier) => mapped_elsewhere(&earlier, self.there),
+                    Obstacle::Gap(gap) => *describe_gap(gap).finding,
                 }));
             }
             self.client.require_copies(self.there, (self.source, topic), &anchor.progress).await?;
@@ -249,7 +250,7 @@ impl Pair<'_> {
             }
             break;
         }
-        let (topic, remote) = self.link;
+        let (_, remote) = self.link;
         let Some(last) = last else {
             let refusal = Error::refusal(format!(
                 "{remote} has some of the messages from a restore or through another cluster, and lacks \
@@ -258,12 +259,12 @@ impl Pair<'_> {
             return Ok(Found::Overlap { refusal, seed: None });
         };
         let next = Place::after(last);
-        let refusal = Error::refusal(format!(
+        let detail = format!(
             "{remote} has the messages up to {last} from a restore, from before one or through another cluster, \
-             and would get them again; continue after them with georepl seek {topic} --remote {remote} \
-             --to {}:{} --yes, or {DELETE}, and run this again",
-            next.ledger, next.entries
-        ));
+             and would get them again; continue after them, or {DELETE}, and run this again"
+        );
+        let seek = Remedy::Seek { to: format!("{}:{}", next.ledger, next.entries) };
+        let refusal = Error::found(Finding::new("overlap", detail).remedy(seek));
         Ok(Found::Overlap { refusal, seed: self.client.describe_seed(self.there, last).await? })
     }
 

@@ -86,8 +86,8 @@ pub(crate) async fn refuse_merge(
         if is_taken {
             return Err(Error::refusal(format!(
                 "{there} in {remote} gets the copies of {other}, and cannot take those of a second \
-                 topic; give this one its own name there, or run georepl remote remove {remote} {other} \
-                 --region SOURCE"
+                 topic; give this one its own name there, or end the other one's replication with \
+                 georepl remote remove"
             )));
         }
     }

@@ -11,6 +11,7 @@ use georepl_replicator::pulsar::{PulsarRemote, partition_of};
 use georepl_replicator::verify::{self, Digest, Provenance, Scan, Stored};
 
 use crate::error::Error;
+use crate::finding::{Finding, Remedy};
 use crate::manager::job::Job;
 use crate::manager::pulsar::backup::{SubscriptionPositions, partition_count};
 use crate::manager::pulsar::transfer::parts::repeats::overlaps;
@@ -132,11 +133,12 @@ pub(super) async fn is_emptied(job: &Job, remote: Scan<Stored>) -> Result<bool, 
     if is_empty {
         return Ok(true);
     }
-    let (topic, remote) = job.link();
-    Err(Error::refusal(format!(
+    let remote = job.remote.name();
+    let detail = format!(
         "{remote} has other messages, and none of the earlier restore, which its consumers may have \
-         consumed; to send it again, run georepl remote remove {remote} {topic} first"
-    )))
+         consumed; to send it again, delete its cursor first"
+    );
+    Err(Error::found(Finding::new("restored", detail).remedy(Remedy::Remove)))
 }
 
 /// Fails if the remote has a message of `backup`, as an original or as a copy. It also fails for one that

@@ -1,17 +1,20 @@
 //! The client of `replicate`. It resumes with the next owner when the source's owner exits.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, IsTerminal};
-use std::time::{Instant, SystemTime};
+mod log;
+mod text;
+
+use std::time::SystemTime;
 
 use georepl::Absent;
 use georepl::manager::Progress;
 use serde::Deserialize;
 use serde_json::Value;
 
+use self::log::FindingLog;
 use super::connection::{Connection, with_connection};
 use super::progress_log::ProgressLog;
 use super::show;
+use super::view::View;
 use crate::cli::args::{ReplicateArgs, until};
 use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
@@ -33,6 +36,7 @@ pub(super) async fn run(args: ReplicateArgs, interrupt: Interrupt) -> Result<Hea
         shard,
         bookies,
         settings,
+        verbose,
         output,
     } = args;
     let from = bookies.apply(from, shard)?;
@@ -54,12 +58,17 @@ pub(super) async fn run(args: ReplicateArgs, interrupt: Interrupt) -> Result<Hea
     }
     let create_topics = create_topics || (settings.restore && has_admin);
     let started = SystemTime::now();
-    let outlasts_failures = follow && (topics.len() > 1 || !settings.patterns.is_empty());
+    let mut logged = FindingLog::new(follow, topics.len() > 1 || !settings.patterns.is_empty());
     let mut request =
         ReplicateRequest { to, topics, until, quarantine_after, rate, create_topics, settings };
-    let (mut timeout, mut logged) = (ATTACH_TIMEOUT, Stalls::default());
+    let mut timeout = ATTACH_TIMEOUT;
     let mut log = ProgressLog::default();
-    let mut failures = BTreeSet::new();
+    let (named, globs) = (request.topics.clone(), request.settings.patterns.clone());
+    let view_of = |report: &Replicated| match View::new(Some(&from), verbose) {
+        // The same arguments also select the other shards' topics.
+        view if shard.is_some() => view,
+        view => view.selected(&named, &globs, report.topics.iter().map(|it| &it.topic)),
+    };
     // What earlier owners have replicated.
     let mut earlier: Option<Replicated> = None;
     let (mut report, interrupted) = loop {
@@ -71,20 +80,17 @@ pub(super) async fn run(args: ReplicateArgs, interrupt: Interrupt) -> Result<Hea
                 warnings
                     .filter_map(Value::as_str)
                     .for_each(|it| say(format_args!("warning: {it}")));
-                log_stalls(&progress, follow, &mut logged);
-                if let (Some(topics), Some(from), Some(to)) = (
-                    progress["topics"].as_array(),
-                    progress["from"].as_str(),
-                    progress["to"].as_str(),
-                ) && (follow || logged.recent.len() == STALLS_PER_MINUTE)
-                {
-                    log.update(format!(
-                        "replicating from {from} to {to}, {}",
-                        show::totals(topics)
-                    ));
-                }
-                if outlasts_failures {
-                    log_failures(&progress, &mut failures);
+                if let Ok(part) = Replicated::deserialize(&progress) {
+                    logged.update(&part.topics, view_of(&part).scope());
+                    if let Some(topics) = progress["topics"].as_array()
+                        && (follow || logged.is_throttled())
+                    {
+                        let Replicated { from, to, .. } = part;
+                        log.update(format!(
+                            "replicating from {from} to {to}, {}",
+                            show::totals(topics)
+                        ));
+                    }
                 }
                 latest = progress;
             };
@@ -124,7 +130,9 @@ pub(super) async fn run(args: ReplicateArgs, interrupt: Interrupt) -> Result<Hea
         report = serde_json::to_value(&total).map_err(Failure::failed)?;
     }
     let has_drained = !follow && !interrupted;
-    let health = show::print(&report, &output, |out, it| show::replicated(out, it, has_drained))?;
+    let health = show::print(&report, &output, |out, it| {
+        view_of(it).fit(out, |out, view| text::write(out, it, has_drained, view))
+    })?;
     if let Some(shard) = shard {
         let topics = total.topics.len();
         say(format_args!(
@@ -155,58 +163,4 @@ pub(super) async fn run(args: ReplicateArgs, interrupt: Interrupt) -> Result<Hea
         return Ok(Health::Unhealthy);
     }
     Ok(health.max(show::interrupted(backlog)))
-}
-
-/// Names each topic once that fails without a retry, as when another process owns it.
-fn log_failures(progress: &Value, logged: &mut BTreeSet<String>) {
-    for it in progress["topics"].as_array().into_iter().flatten() {
-        let Some(topic) = it["topic"].as_str() else { continue };
-        match it["failed"].as_str().filter(|_| it["retrying"] != true) {
-            Some(why) if logged.insert(topic.into()) => say(format_args!("{topic}: {why}")),
-            Some(_) => {}
-            None => drop(logged.remove(topic)),
-        }
-    }
-}
-
-/// The progress log counts the other stalls.
-const STALLS_PER_MINUTE: usize = 5;
-
-#[derive(Default)]
-struct Stalls {
-    topics: BTreeMap<String, Logged>,
-    /// When the lines of the last minute were logged.
-    recent: Vec<Instant>,
-}
-
-/// What was last logged for a topic.
-#[derive(Default)]
-struct Logged {
-    /// The published count at the stall, and the reason if no replicator ran.
-    stall: Option<(u64, Option<String>)>,
-    gap: Option<String>,
-}
-
-/// Without a terminal there is no progress line, so a stall gets one line in the log. With
-/// `--follow`, a gap always gets one.
-fn log_stalls(progress: &Value, follow: bool, logged: &mut Stalls) {
-    logged.recent.retain(|time| time.elapsed().as_secs() < 60);
-    let topics = progress["topics"].as_array().into_iter().flatten();
-    let topics = topics.filter(|topic| topic["retrying"] == true || topic["gap"].is_string());
-    for it in topics.flat_map(Progress::deserialize) {
-        let Progress { topic, published, why, retrying, waiting, gap, .. } = it;
-        let last = logged.topics.entry(topic.clone()).or_default();
-        let stall = Some((published, waiting));
-        if let Some(gap) = gap.as_ref().filter(|_| follow && gap != last.gap) {
-            say(format_args!("{topic}: {gap}"));
-        }
-        if retrying && stall != last.stall && logged.recent.len() < STALLS_PER_MINUTE {
-            logged.recent.push(Instant::now());
-            if gap.as_ref() != Some(&why) && !io::stderr().is_terminal() {
-                say(format_args!("{topic}: {why}"));
-            }
-            last.stall = stall;
-        }
-        last.gap = gap;
-    }
 }

@@ -1,0 +1,59 @@
+//! What only georepl's own binary and tests use. It can change in any release.
+//!
+//! A report from an older process has only text, which then becomes the finding's detail.
+
+use crate::admin::{CursorStatus, ReplicationStatus, Status};
+pub use crate::finding::{
+    Cause, Finding, Group, Remedy, Scope, Selection, Step, Subject, counted, group, quote, root,
+    split,
+};
+use crate::manager::{Manager, Progress, Remote, Snapshot};
+
+/// For the commands that are suggested without a report's selection.
+pub fn scope(manager: &Manager) -> Scope {
+    Scope { source: manager.address().as_deref().map(Into::into), selection: None }
+}
+
+/// A region stores the address, and suggests it in a `replicate` command.
+pub fn with_address(remote: Remote, address: String) -> Remote {
+    remote.with_address(address)
+}
+
+pub fn finding_of_why(status: &ReplicationStatus) -> Finding {
+    match status.finding.clone() {
+        Some(finding) => Finding { backlog: status.backlog, ..finding },
+        None => Finding::new(&status.reason, &status.why)
+            .topic(&*status.topic)
+            .remote(status.remote.as_deref()),
+    }
+}
+
+pub fn finding_of_cursor(cursor: &CursorStatus) -> Option<Finding> {
+    let retrying = cursor.retrying.then_some("stalled and retrying; see georepl why");
+    let of_text = |text| Finding::new("cursor", text).context(&cursor.cursor);
+    cursor.finding.clone().or_else(|| cursor.reason.as_deref().or(retrying).map(of_text))
+}
+
+pub fn warnings_of_status(status: &Status) -> Vec<Finding> {
+    match status.findings.is_empty() {
+        true => status.warnings.iter().map(|it| Finding::new("warning", it)).collect(),
+        false => status.findings.clone(),
+    }
+}
+
+/// Its failure, its stall or its gap.
+pub fn finding_of_progress(progress: &Progress) -> Option<Finding> {
+    let Progress { topic, failed, retrying, why, gap, finding, .. } = progress;
+    let text = failed.as_ref().or_else(|| retrying.then_some(why)).or(gap.as_ref());
+    finding.as_deref().cloned().or_else(|| Some(Finding::new("failed", text?).topic(&**topic)))
+}
+
+pub fn take_finding(snapshot: &mut Snapshot) -> Option<Box<Finding>> {
+    snapshot.finding.take()
+}
+
+#[cfg(feature = "pulsar")]
+pub fn finding_of_blocker(blocker: &crate::admin::Blocker, remote: &str) -> Finding {
+    let finding = blocker.finding();
+    if finding.remedies.is_empty() { finding } else { finding.remote(remote) }
+}

@@ -1,0 +1,198 @@
+//! Turns remedies into commands that an operator can paste into a shell.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::selection::Selection;
+use super::{Finding, counted};
+
+/// A command names so many topics, even if the report's own selection would be shorter.
+const NAMED_MAX: usize = 3;
+
+/// A command for a finding's topic and remote. The variants are in the order in which an operator runs
+/// them, except that `Clear` and `Remove` are alternatives.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(tag = "action", rename_all = "kebab-case")]
+pub enum Remedy {
+    Why,
+    ListQuarantine,
+    Resend,
+    Seek {
+        to: String,
+    },
+    AcceptGap,
+    Resume,
+    Replicate {
+        /// The remote's address, if it is known.
+        to: Option<String>,
+        options: Vec<String>,
+    },
+    Clear,
+    Remove,
+    /// A newer process has sent it.
+    #[serde(untagged)]
+    Unknown {},
+}
+
+/// What a command needs beside its findings.
+#[derive(Clone, Debug, Default)]
+pub struct Scope {
+    /// The source's address. It refers to its secrets, and contains none.
+    pub source: Option<String>,
+    /// Without it, a command names each topic and partition.
+    pub selection: Option<Selection>,
+}
+
+/// A remedy for a whole group.
+#[derive(Clone, Debug, Serialize)]
+pub struct Step {
+    pub purpose: String,
+    pub commands: Vec<String>,
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}, run {}", self.purpose, self.commands.join("; "))
+    }
+}
+
+/// The findings have the same remote and remedies. No step names more topics than `limit`.
+pub(super) fn render(findings: &[&Finding], scope: &Scope, limit: usize) -> Vec<Step> {
+    let Finding { subject, remedies, .. } = findings[0];
+    let topics = BTreeSet::from_iter(findings.iter().filter_map(|it| it.subject.topic.as_deref()));
+    // A command without a topic would apply to all.
+    if topics.is_empty() {
+        return Vec::new();
+    }
+    let remote = subject.remote.as_deref().unwrap_or_default();
+    let target = Target { scope, remote, topics, limit: limit.max(NAMED_MAX) };
+    let step = |remedy: &Remedy| {
+        let is_alternative = *remedy >= Remedy::Clear && *remedy != remedies[0];
+        let purpose =
+            format!("{}{}", if is_alternative { "or else, " } else { "" }, target.purpose(remedy));
+        match target.commands(remedy) {
+            Some(commands) => Step { purpose, commands },
+            None if *remedy == Remedy::Why => Step { purpose, commands: vec![target.why(&[])] },
+            None => Step {
+                purpose: format!(
+                    "{purpose} takes {}; for the commands",
+                    counted(target.topics.len(), "topic name")
+                ),
+                commands: vec![target.why(&["--verbose"])],
+            },
+        }
+    };
+    remedies.iter().map(step).collect()
+}
+
+struct Target<'a> {
+    scope: &'a Scope,
+    remote: &'a str,
+    topics: BTreeSet<&'a str>,
+    limit: usize,
+}
+
+impl Target<'_> {
+    fn purpose(&self, remedy: &Remedy) -> String {
+        let remote = self.remote;
+        match remedy {
+            Remedy::Why => "for the replication's state".into(),
+            Remedy::ListQuarantine => "to list them".into(),
+            Remedy::Resend => {
+                "to send the lost entries again, unless the last run had a wrong address".into()
+            }
+            Remedy::Seek { to } => format!("to continue from {to}"),
+            Remedy::AcceptGap => "to do without these entries".into(),
+            Remedy::Resume => "to resume".into(),
+            Remedy::Replicate { to: Some(_), .. } => "to replicate".into(),
+            Remedy::Replicate { to: None, .. } => {
+                format!("to replicate to the address in ${}", self.variable())
+            }
+            Remedy::Clear => "to dismiss this and skip the backlog".into(),
+            Remedy::Remove => format!("to delete the cursor for {remote} and give up its backlog"),
+            Remedy::Unknown {} => "for a remedy that only the owner's newer release knows".into(),
+        }
+    }
+
+    /// `None` if they would name too many topics.
+    fn commands(&self, remedy: &Remedy) -> Option<Vec<String>> {
+        let remote = self.remote;
+        let for_all = |verb: &[&str], options: &[&str]| {
+            Some(vec![self.on_source(verb, &self.selector(Some(remote))?, options)])
+        };
+        // These commands take one topic.
+        let for_each = |verb: &[&str], options: &[&str]| {
+            let options = [&["--remote", remote], options].concat();
+            let command = |topic: &&str| self.on_source(verb, &[topic.to_string()], &options);
+            (self.topics.len() <= self.limit).then(|| self.topics.iter().map(command).collect())
+        };
+        match remedy {
+            Remedy::Why => for_all(&["why"], &[]),
+            Remedy::ListQuarantine => for_each(&["quarantine", "list"], &[]),
+            Remedy::Resend => for_all(&["resend", "--remote", remote], &["--yes"]),
+            Remedy::Seek { to } => for_each(&["seek"], &["--to", to, "--yes"]),
+            Remedy::AcceptGap => for_each(&["skip"], &["--gap", "--yes"]),
+            Remedy::Resume => for_all(&["resume", "--remote", remote], &[]),
+            Remedy::Replicate { to, options } => {
+                Some(vec![self.replicate(to.as_deref(), options)?])
+            }
+            Remedy::Clear => for_each(&["clear"], &["--yes"]),
+            Remedy::Remove => for_all(&["remote", "remove", remote], &["--yes"]),
+            Remedy::Unknown {} => Some(vec![self.why(&["--json"])]),
+        }
+    }
+
+    /// The arguments that select these topics and no other.
+    fn selector(&self, remote: Option<&str>) -> Option<Vec<String>> {
+        let selection = self.scope.selection.as_ref();
+        let names = selection.map_or_else(|| self.topics.clone(), |it| it.shorten(&self.topics));
+        match selection {
+            Some(it) if names.len() > NAMED_MAX && it.is_only(&self.topics, remote) => {
+                Some(it.arguments())
+            }
+            _ => (names.len() <= self.limit).then(|| names.into_iter().map(Into::into).collect()),
+        }
+    }
+
+    fn replicate(&self, to: Option<&str>, options: &[String]) -> Option<String> {
+        let mut topics = self.selector(None)?;
+        if topics.is_empty() {
+            topics.push("--all".into());
+        }
+        let from = self.scope.source.as_ref().map(|it| format!(" --from {}", quote(it)));
+        // The shell refuses the command while the variable is not set.
+        let to = to.map_or_else(|| format!("\"${{{}:?}}\"", self.variable()), quote);
+        let rest = Vec::from_iter(topics.iter().chain(options).map(|it| quote(it))).join(" ");
+        Some(format!("georepl replicate{} --to {to} {rest}", from.unwrap_or_default()))
+    }
+
+    /// It changes nothing, so it may select more topics. Only a superuser can list all of a Pulsar cluster.
+    fn why(&self, options: &[&str]) -> String {
+        let namespaces = self.topics.iter().filter_map(|it| it.rsplit_once('/'));
+        let globs = BTreeSet::from_iter(namespaces.map(|(namespace, _)| format!("{namespace}/*")));
+        let wider = Selection { matching: Vec::from_iter(globs), ..Selection::default() };
+        let selection = self.scope.selection.as_ref().unwrap_or(&wider);
+        self.on_source(&["why"], &selection.arguments(), options)
+    }
+
+    fn on_source(&self, verb: &[&str], topics: &[String], options: &[&str]) -> String {
+        let mut words = [&["georepl"], verb].concat();
+        words.extend(topics.iter().map(String::as_str));
+        words.extend(options);
+        words.extend(self.scope.source.iter().flat_map(|it| ["--region", it]));
+        Vec::from_iter(words.into_iter().map(quote)).join(" ")
+    }
+
+    /// The shell variable in which the manual keeps a cluster's address, such as `EAST`.
+    fn variable(&self) -> String {
+        let name = self.remote.replace(|it: char| !it.is_ascii_alphanumeric(), "_").to_uppercase();
+        if name.starts_with(char::is_alphabetic) { name } else { format!("_{name}") }
+    }
+}
+
+/// Makes a shell take the text as one word.
+pub fn quote(word: &str) -> String {
+    shlex::try_quote(word).map_or_else(|_| "''".into(), Into::into)
+}
