@@ -108,7 +108,8 @@ impl Service {
             self.tasks.spawn(self.host.admin.clone().serve_requests());
         }
         let host = self.host.clone();
-        self.tasks.spawn(stalls::log(move || host.samples()));
+        let scope = georepl::__private::scope(host.admin().manager());
+        self.tasks.spawn(stalls::log(move || host.samples(), scope));
         self.set_limits(&self.settings);
         self.tasks.spawn(self.host.resources.clone().run());
         self.manager().apply(rules).await?;

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use georepl::__private::{Scope, group};
+
 use crate::http::{Condition, Sample};
 
 const INTERVAL: Duration = Duration::from_secs(3);
@@ -23,7 +25,7 @@ impl Stalls {
 
 /// Logs a remote's numbers when they have changed and then stayed for one interval. A new kind of
 /// stall is logged although its number keeps changing.
-pub(super) async fn log(samples: impl Fn() -> Vec<Sample>) {
+pub(super) async fn log(samples: impl Fn() -> Vec<Sample>, scope: Scope) {
     let (mut logged, mut previous) = (BTreeMap::<Arc<str>, Stalls>::new(), BTreeMap::new());
     loop {
         tokio::time::sleep(INTERVAL).await;
@@ -31,7 +33,7 @@ pub(super) async fn log(samples: impl Fn() -> Vec<Sample>) {
         let current = count(&replications);
         for (remote, stalls) in logged.extract_if(.., |remote, _| !current.contains_key(remote)) {
             if stalls != Stalls::default() {
-                report(&remote, Stalls::default(), &replications);
+                report(&remote, Stalls::default(), &replications, &scope);
             }
         }
         for (remote, &stalls) in &current {
@@ -43,7 +45,7 @@ pub(super) async fn log(samples: impl Fn() -> Vec<Sample>) {
             if previous.get(remote).is_some_and(is_settled)
                 && logged.insert(remote.clone(), stalls).unwrap_or_default() != stalls
             {
-                report(remote, stalls, &replications);
+                report(remote, stalls, &replications, &scope);
             }
         }
         previous = current;
@@ -60,12 +62,20 @@ fn count(replications: &[Sample]) -> BTreeMap<Arc<str>, Stalls> {
     remotes
 }
 
-fn report(remote: &str, Stalls { stuck, retrying }: Stalls, replications: &[Sample]) {
+fn report(
+    remote: &str,
+    Stalls { stuck, retrying }: Stalls,
+    replications: &[Sample],
+    scope: &Scope,
+) {
     let is_stalled = |it: &&Sample| *it.remote == *remote && it.condition >= Condition::Retrying;
-    match replications.iter().filter(is_stalled).min_by_key(|it| it.condition != Condition::Stuck) {
-        Some(Sample { topic, reason, why, .. }) => {
+    let mut stalled = Vec::from_iter(replications.iter().filter(is_stalled));
+    stalled.sort_by_key(|it| it.condition != Condition::Stuck);
+    let groups = group(stalled.iter().filter_map(|it| it.finding.as_deref()));
+    match stalled.first().zip(groups.first()) {
+        Some((Sample { topic, reason, .. }, worst)) => {
             // As fields, because they are escaped and a detail can quote the remote.
-            let (topic, detail) = (&**topic, &**why);
+            let (topic, detail) = (&**topic, &*worst.summary(scope));
             tracing::warn!(
                 remote,
                 stuck,
@@ -73,6 +83,7 @@ fn report(remote: &str, Stalls { stuck, retrying }: Stalls, replications: &[Samp
                 topic,
                 reason,
                 detail,
+                other_causes = groups.len() - 1,
                 "replication is stalled"
             );
         }

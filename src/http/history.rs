@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use georepl::__private::{Finding, take_finding};
 use georepl::manager::{Snapshot, State};
 use serde::Serialize;
 
@@ -44,6 +45,7 @@ pub(crate) struct Sample {
     pub(crate) condition: Condition,
     pub(crate) reason: &'static str,
     pub(crate) why: String,
+    pub(crate) finding: Option<Box<Finding>>,
     pub(crate) backlog: u64,
     pub(crate) is_backlog_unknown: bool,
     pub(crate) quarantine: usize,
@@ -54,7 +56,7 @@ pub(crate) struct Sample {
 
 impl Sample {
     /// `None` if another process replicates the topic, unless this one stands by for it.
-    pub(crate) fn of(snapshot: Snapshot) -> Option<Self> {
+    pub(crate) fn of(mut snapshot: Snapshot) -> Option<Self> {
         let condition = match snapshot.state {
             State::OwnedElsewhere if snapshot.reason != "standby" => return None,
             _ if snapshot.needs_operator => Condition::Stuck,
@@ -63,6 +65,7 @@ impl Sample {
             State::Stopped => Condition::Ok,
             state => state.into(),
         };
+        let finding = take_finding(&mut snapshot).filter(|_| condition != Condition::Ok);
         let is_backlog_unknown = !snapshot.backlog_known;
         let Snapshot { topic, remote, reason, detail, backlog, quarantine, lag, counters, .. } =
             snapshot;
@@ -74,6 +77,7 @@ impl Sample {
             condition,
             reason,
             why,
+            finding,
             backlog,
             is_backlog_unknown,
             quarantine,
@@ -100,6 +104,8 @@ pub(super) struct ReplicationRow {
     state: Condition,
     pub(super) reason: &'static str,
     why: String,
+    #[serde(skip)]
+    pub(super) finding: Option<Box<Finding>>,
     opening: bool,
     quarantine: usize,
     #[serde(flatten)]
@@ -157,6 +163,7 @@ impl History {
                 condition,
                 reason,
                 why,
+                finding,
                 backlog,
                 is_backlog_unknown,
                 quarantine,
@@ -178,6 +185,7 @@ impl History {
                 state: condition,
                 reason,
                 why,
+                finding,
                 opening,
                 quarantine,
                 load,

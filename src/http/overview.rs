@@ -6,6 +6,7 @@ use std::time::SystemTime;
 
 use axum::Json;
 use axum::extract::Query;
+use georepl::__private::{Group, group, scope};
 use georepl::admin::Arrival;
 use georepl::manager::Dropped;
 use serde::{Deserialize, Serialize};
@@ -18,6 +19,9 @@ use super::state::App;
 use crate::control::autorecovery::millis;
 
 const ROWS_DEFAULT: usize = 100;
+const GROUPS_MAX: usize = 10;
+const LINES_PER_GROUP: usize = 3;
+const NAMES_PER_REMEDY: usize = 16;
 const ROWS_MAX: usize = 1_000;
 /// How long expired entries cause a warning. The table lists them until the process exits.
 const DROPPED_WARNING_MS: u64 = 60 * 60 * 1000;
@@ -66,12 +70,17 @@ pub(super) async fn get(app: App, Query(selection): Query<Selection>) -> Result<
     warnings.extend(replicas.and_then(|health| health.warning.clone()));
     warnings.extend(not_ready(&app).map(|why| format!("Not ready: {why}")));
     warnings.extend(app.probe.error.lock().as_ref().map(|it| format!("Metadata store: {it}")));
+    let groups = group(matching.iter().filter_map(|it| it.finding.as_deref()));
+    let scope = scope(admin.manager());
+    let describe = |it: &Group<'_>| json!({ "lines": it.lines(LINES_PER_GROUP), "remedies": it.steps(&scope, NAMES_PER_REMEDY) });
     Ok(Json(json!({
         "region": &**admin.manager().name(),
         "version": env!("CARGO_PKG_VERSION"),
         "time": history.time,
         "uptime_seconds": monitor.started.elapsed().as_secs(),
         "warnings": warnings,
+        "findings": Vec::from_iter(groups.iter().take(GROUPS_MAX).map(describe)),
+        "more_findings": groups.len().saturating_sub(GROUPS_MAX),
         "remotes": history.remotes,
         "matching": matching.len(),
         "replications": rows,

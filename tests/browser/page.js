@@ -30,6 +30,8 @@ try {
   assert.equal(await page.title(), "west: 1 stuck - georepl");
   assert.deepEqual((await names()).slice(0, 4), [markup, "slow", "held", "behind"].map((name) => `shop/eu/${name}`));
   assert.equal(await page.locator("#topics .text").first().textContent(), `refused the remote says ${markup}`);
+  assert.equal(await page.locator("#findings p").first().textContent(), `<b> to north: ${markup}`);
+  assert.equal(await page.locator("#findings code").textContent(), "georepl resume --remote north '<b>'");
   assert.equal(await page.locator("img, #injected").count(), 0);
   assert.deepEqual(await page.locator("#remotes td:first-child").allTextContents(), ["north", "east"]);
   assert.equal(await page.locator("#backlog b").textContent(), "5,410 entries");

@@ -49,6 +49,7 @@ impl Host for Demo {
                 condition: diagnosis.state().into(),
                 reason: diagnosis.name(),
                 why: diagnosis.to_string(),
+                finding: None,
                 quarantine: replicator.quarantine().len(),
                 backlog: diagnosis.why.backlog,
                 is_backlog_unknown: false,

@@ -21,6 +21,8 @@
  * @property {number} time Unix milliseconds.
  * @property {number} uptime_seconds
  * @property {string[]} warnings
+ * @property {{lines: string[], remedies: {purpose: string, commands: string[]}[]}[]} findings
+ * @property {number} more_findings
  * @property {Remote[]} remotes
  * @property {number} matching
  * @property {Replication[]} replications
@@ -181,6 +183,16 @@ function allWarnings({ remotes, warnings }) {
 }
 
 /** @param {Overview} overview */
+function findings({ findings: groups, more_findings: more }) {
+  const shown = groups.map(({ lines, remedies }) => element("section", "text",
+    ...lines.map((line) => element("p", "", line)),
+    ...remedies.flatMap(({ purpose, commands }) => [
+      element("p", "muted", `${purpose}, run`), element("code", "", commands.join("\n")),
+    ])));
+  return more ? [...shown, element("p", "muted", `and ${more} more; use the filter to see them`)] : shown;
+}
+
+/** @param {Overview} overview */
 function health(overview) {
   const { remotes, bookies, repairs } = overview;
   const stuck = remotes.reduce((sum, remote) => sum + remote.stuck, 0);
@@ -218,6 +230,7 @@ function render(overview) {
   find("#region").textContent = region;
   find("#process").textContent = `version ${overview.version}, up ${duration(overview.uptime_seconds)}`;
   update(find("#warnings"), allWarnings(overview).map((warning) => element("p", "alert", warning)));
+  update(find("#findings"), findings(overview));
 
   // A remote keeps its colour when the order changes.
   const names = remotes.map((remote) => remote.remote).toSorted();

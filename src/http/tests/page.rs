@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use georepl::__private::{Finding, Remedy};
 use georepl_tests::daemon::until;
 use serde_json::{Value, json};
 
@@ -48,6 +49,9 @@ fn crowded() -> Fixture {
         Sample {
             reason: "refused",
             why: format!("the remote says {MARKUP}"),
+            finding: Some(Box::new(
+                Finding::new("refused", MARKUP).topic("<b>").remote("north").remedy(Remedy::Resume),
+            )),
             ..sample(MARKUP, "north", Condition::Stuck, 2)
         },
     ];
