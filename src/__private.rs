@@ -57,3 +57,9 @@ pub fn finding_of_blocker(blocker: &crate::admin::Blocker, remote: &str) -> Find
     let finding = blocker.finding();
     if finding.remedies.is_empty() { finding } else { finding.remote(remote) }
 }
+
+/// Lets `check` suggest commands for the manager's source.
+#[cfg(feature = "pulsar")]
+pub fn set_source(target: &mut crate::manager::PulsarTarget, manager: &Manager) {
+    target.source_address = manager.address();
+}

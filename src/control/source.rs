@@ -12,6 +12,8 @@ use super::pulsar;
 use super::request::{PROGRESS_INTERVAL, ProgressSender, report};
 use crate::config::Pulsar;
 
+/// The aspects that `--policies` changes.
+const COPIED: [&str; 2] = ["retention", "inactive-topics"];
 const BLOCKS: &str = "; until then, cutover answers NO-GO";
 
 /// Refuses a command that needs a region.
@@ -73,12 +75,21 @@ pub(super) async fn check(
             missing.any(|it| topic.starts_with(&format!("persistent://{}/", it.resource)))
         };
         let (planned, existing): (Vec<_>, Vec<_>) = topics.into_iter().partition(is_missing);
-        let target = pulsar::target(admin, to, names, None)?;
+        let mut target = pulsar::target(admin, to, names, None)?;
+        georepl::__private::set_source(&mut target, admin.manager());
         findings.extend(target.check(source, to.name(), &existing).await);
         for topic in &planned {
             findings.extend(Box::pin(target.check_planned(source, topic)).await);
         }
-        findings.extend(differences.iter().map(difference));
+        if policies.policies {
+            // The remote gets the source's values, and a value that it keeps is among the differences.
+            findings.retain(|it| it.grade != Grade::Warning || !COPIED.contains(&&*it.aspect));
+        }
+        for finding in &differences {
+            let member = format!("persistent://{}/*", finding.resource);
+            let may_be_shared = names.apply(&member) != member && !is_missing(&member);
+            findings.push(difference(finding, may_be_shared));
+        }
     }
     findings.sort_by(|a, b| a.topic.cmp(&b.topic));
     Ok(findings)
@@ -105,11 +116,13 @@ async fn check_grants(
     }
 }
 
-fn difference(finding: &PolicyFinding) -> Checked {
+/// What `replicate` will copy is no warning, unless a mapping leads into a namespace that may have other topics.
+fn difference(finding: &PolicyFinding, may_be_shared: bool) -> Checked {
     let PolicyFinding { resource, setting, outcome, source, remote, detail, .. } = finding;
     let grade = match outcome {
         PolicyOutcome::Failed => Grade::Failed,
         PolicyOutcome::Waiting => Grade::Ok,
+        PolicyOutcome::Pending if !may_be_shared => Grade::Ok,
         _ => Grade::Warning,
     };
     let [here, there] = [source, remote]

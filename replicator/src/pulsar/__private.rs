@@ -3,6 +3,7 @@
 use georepl_cursor::Place;
 
 pub use super::checks::grants::{Lockout, lockouts};
+pub use super::checks::preflight::remote::check_limits;
 use super::failover::{Compaction, TopicStart};
 use super::source::Machine;
 use super::{PulsarError, PulsarSource};

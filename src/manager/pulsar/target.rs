@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures::future::BoxFuture;
+use georepl_replicator::pulsar::__private::check_limits;
 use georepl_replicator::pulsar::source::Checked;
 use georepl_replicator::pulsar::{
     Grade, Needs, PulsarError, PulsarRemote, PulsarSource, Remedy, partition_of,
@@ -27,6 +28,8 @@ pub struct PulsarTarget {
     /// Set if missing topics are created.
     create_from: Option<Template>,
     names: NameMap,
+    /// For the commands that `check` suggests.
+    pub(crate) source_address: Option<Arc<str>>,
 }
 
 /// What gives a created topic its partition count.
@@ -40,7 +43,12 @@ enum Template {
 impl PulsarTarget {
     /// A target that uses this client and creates no topics.
     pub fn new(client: PulsarRemote) -> Self {
-        Self { client: Arc::new(client), create_from: None, names: NameMap::default() }
+        Self {
+            client: Arc::new(client),
+            create_from: None,
+            names: NameMap::default(),
+            source_address: None,
+        }
     }
 
     /// Creates missing topics through the admin API. A partitioned topic gets as many partitions as
@@ -138,15 +146,9 @@ impl PulsarTarget {
     #[doc(hidden)]
     pub async fn check_planned(&self, source: &PulsarSource, topic: &str) -> Vec<Checked> {
         let (client, there) = (&self.client, &self.names.apply(topic));
-        let untried = "not checked, because the remote does not have the namespace yet";
-        let mut findings = vec![
-            Checked::new(None, "produce", (Grade::Warning, untried.into())),
-            client.check_ttl(there).await,
-            client.check_quota(there).await,
-            client.check_inactivity(there).await,
-            Box::pin(client.check_subscriptions(there, (source, topic))).await,
-            client.check_message_ids(there, source, topic).await,
-        ];
+        let mut findings = check_limits(client, there).await;
+        findings.push(client.check_inactivity(there).await);
+        findings.push(Box::pin(client.check_subscriptions(there, (source, topic))).await);
         findings.extend(client.check_delivery_delay(there).await);
         for finding in &mut findings {
             finding.topic = Some(topic.into());
@@ -192,8 +194,12 @@ impl PulsarTarget {
                     continue;
                 };
                 if let Some((_, count)) = plan {
-                    findings
-                        .retain(|it| it.topic.as_ref() != Some(topic) || it.aspect != "partitions");
+                    // The check of its creation replaces those that need the topic.
+                    let needs_topic = |it: &Checked| {
+                        it.aspect == "partitions"
+                            || (it.aspect == "produce" && it.grade == Grade::Warning)
+                    };
+                    findings.retain(|it| it.topic.as_ref() != Some(topic) || !needs_topic(it));
                     findings.push(self.client.check_creation(topic, count, &planned).await);
                     findings.extend(self.client.check_encryption(topic).await);
                 }
@@ -202,7 +208,15 @@ impl PulsarTarget {
                     match self.check_repeats(source, name, at_source).await {
                         Ok(warning) => break warning.map(|it| (Grade::Warning, it)),
                         Err(error) if retries.follow(Some(&error)).await => {}
-                        Err(error) => break Some((Grade::Failed, error.to_string())),
+                        Err(error) => {
+                            let finding = error.finding().topic(&**at_source).remote(name);
+                            let text = if name.is_some() {
+                                finding.text(self.source_address.as_deref())
+                            } else {
+                                finding.detail
+                            };
+                            break Some((Grade::Failed, text));
+                        }
                     }
                 };
                 findings.extend(repeats.map(|it| Checked::new(Some(topic), "repeats", it)));
@@ -221,13 +235,16 @@ impl PulsarTarget {
                 }
                 findings.push(self.client.check_subscriptions(topic, (source, at_source)).await);
                 findings.push(self.client.check_retention(topic).await);
-                findings.push(self.client.check_ttl(topic).await);
+                findings.extend(check_limits(&self.client, topic).await);
                 findings
                     .extend(self.client.check_message_size(source, Some((at_source, topic))).await);
                 findings.extend(self.client.check_delivery_delay(topic).await);
-                findings.push(self.client.check_quota(topic).await);
+
                 findings.push(self.client.check_inactivity(topic).await);
-                findings.push(self.client.check_message_ids(topic, source, at_source).await);
+                // A topic has no message IDs before its copy. The cut-over compares them.
+                if plan.is_none() {
+                    findings.push(self.client.check_message_ids(topic, source, at_source).await);
+                }
             }
             for finding in &mut findings {
                 finding.topic = finding.topic.as_deref().map(|it| self.names.revert(it));

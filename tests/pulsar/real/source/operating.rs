@@ -93,8 +93,12 @@ fn pause_skip_and_seek_reach_a_running_process() {
 fn check_warns_of_policies_and_what_needs_a_region_is_refused() {
     let route = Route::new(&SHARED);
     let (topic, Route { shell, west, east, namespace, .. }) = (route.topic("t"), &route);
-    route.replicate(&topic, 0);
     let both = format!("--from {west} --to {east} {topic}");
+    // What replicate is about to create and copy is no warning.
+    let planned = format!("{both} --policies --map {namespace}={namespace}-new");
+    assert_eq!(shell.check(&planned, 0, "warning"), ["seek-by-time", "message-size"]);
+    assert_eq!(shell.check(&both, 0, "warning"), ["seek-by-time", "message-size"]);
+    route.replicate(&topic, 0);
     let warnings = || {
         let mut aspects = shell.check(&both, 0, "warning");
         // The other tests decide which cluster has the higher ledger IDs.

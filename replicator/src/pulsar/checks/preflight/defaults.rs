@@ -47,7 +47,7 @@ impl PulsarRemote {
         let outcome = match settings.map(|(ours, theirs)| differences(&ours, &theirs)) {
             Err(error) => unknown(error),
             Ok(None) => warning(
-                "the brokers' defaults, such as deduplication, the TTL and batch-index \
+                "the brokers' defaults, such as deduplication, the TTL, the quota and batch-index \
                  acknowledgements, were not compared, because only a superuser may read them",
             ),
             Ok(Some(found)) if found.is_empty() => ok("the brokers have the same defaults"),

@@ -3,7 +3,7 @@
 mod creation;
 mod defaults;
 mod judge;
-mod remote;
+pub(crate) mod remote;
 pub(crate) mod session;
 mod source;
 

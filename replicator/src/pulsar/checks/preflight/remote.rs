@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::judge::{self, Outcome, grade, ok, unknown, warning};
 use crate::partition::root;
-use crate::pulsar::client::admin::{AdminError, EffectivePolicies, Policy, namespace_path};
+use crate::pulsar::client::admin::{AdminError, EffectivePolicies, Policy, Quotas, namespace_path};
 use crate::pulsar::client::consumer::Subscribe;
 use crate::pulsar::client::finding::Checked;
 use crate::pulsar::failover::Subscriptions;
@@ -202,6 +202,24 @@ impl PulsarRemote {
     fn policies<'a>(&'a self, topic: &'a str) -> EffectivePolicies<'a> {
         self.cluster.admin().policies(topic)
     }
+}
+
+/// Checks the remote's TTL and quota, unless they are hidden defaults. [`PulsarRemote::check_defaults`] warns
+/// of those once for all topics.
+pub async fn check_limits(remote: &PulsarRemote, topic: &str) -> Vec<Checked> {
+    let (policies, mut findings) = (remote.policies(topic), Vec::new());
+    if !matches!(policies.ttl_seconds().await, Ok(Policy::HiddenDefault)) {
+        findings.push(remote.check_ttl(topic).await);
+    }
+    // A topic's stats have the default limits.
+    let quotas =
+        policies.quotas().await.and_then(Policy::allowed).map(|it| it.if_set().unwrap_or_default());
+    if !matches!(quotas, Ok(Quotas { by_size: None, by_age: None }))
+        || remote.cluster.admin().stats(topic).await.is_ok()
+    {
+        findings.push(remote.check_quota(topic).await);
+    }
+    findings
 }
 
 async fn schema_strategy(policies: EffectivePolicies<'_>) -> Result<Option<String>, AdminError> {
