@@ -4,6 +4,7 @@ use georepl::Error;
 use georepl::admin::{Admin, Cutover, CutoverOptions, PolicyFinding, PolicyOutcome};
 use georepl::manager::NameMap;
 use georepl::replicator::pulsar::__private::{Lockout, lockouts};
+use georepl::replicator::pulsar::failover::Subscriptions;
 use georepl::replicator::pulsar::source::Checked;
 use georepl::replicator::pulsar::{Grade, PulsarRemote, PulsarSource};
 
@@ -12,8 +13,6 @@ use super::pulsar;
 use super::request::{PROGRESS_INTERVAL, ProgressSender, report};
 use crate::config::Pulsar;
 
-/// The aspects that `--policies` changes.
-const COPIED: [&str; 2] = ["retention", "inactive-topics"];
 const BLOCKS: &str = "; until then, cutover answers NO-GO";
 
 /// Refuses a command that needs a region.
@@ -82,17 +81,36 @@ pub(super) async fn check(
             findings.extend(Box::pin(target.check_planned(source, topic)).await);
         }
         if policies.policies {
-            // The remote gets the source's values, and a value that it keeps is among the differences.
-            findings.retain(|it| it.grade != Grade::Warning || !COPIED.contains(&&*it.aspect));
+            for finding in &mut findings {
+                regrade_if_cured(source, finding).await;
+            }
         }
         for finding in &differences {
             let member = format!("persistent://{}/*", finding.resource);
-            let may_be_shared = names.apply(&member) != member && !is_missing(&member);
+            let may_be_shared =
+                names.apply(&member) != member && (policies.permissions || !is_missing(&member));
             findings.push(difference(finding, may_be_shared));
         }
     }
     findings.sort_by(|a, b| a.topic.cmp(&b.topic));
     Ok(findings)
+}
+
+/// A migration cures two warnings about the remote as it is now.
+async fn regrade_if_cured(source: &PulsarSource, finding: &mut Checked) {
+    let cure = match (finding.grade, &*finding.aspect, &finding.topic) {
+        (Grade::Warning, "retention", _) => "the remote gets the source's retention",
+        (Grade::Warning, "inactive-topics", Some(topic)) => {
+            match Subscriptions::of(source, topic).clients().await {
+                Ok(Some(it)) if !it.subscriptions.is_empty() => {
+                    "the remote gets the topic's subscriptions, and the source's policy"
+                }
+                _ => return,
+            }
+        }
+        _ => return,
+    };
+    (finding.grade, finding.detail) = (Grade::Ok, cure.into());
 }
 
 /// A missing grant is a warning, because the replication works without it.
@@ -116,7 +134,8 @@ async fn check_grants(
     }
 }
 
-/// What `replicate` will copy is no warning, unless a mapping leads into a namespace that may have other topics.
+/// What `replicate` will copy is no warning, unless a mapping leads into a namespace that other topics use
+/// or, for its grants, may use later.
 fn difference(finding: &PolicyFinding, may_be_shared: bool) -> Checked {
     let PolicyFinding { resource, setting, outcome, source, remote, detail, .. } = finding;
     let grade = match outcome {

@@ -147,6 +147,7 @@ impl PulsarTarget {
     pub async fn check_planned(&self, source: &PulsarSource, topic: &str) -> Vec<Checked> {
         let (client, there) = (&self.client, &self.names.apply(topic));
         let mut findings = check_limits(client, there).await;
+        findings.extend(deferred(there));
         findings.push(client.check_inactivity(there).await);
         findings.push(Box::pin(client.check_subscriptions(there, (source, topic))).await);
         findings.extend(client.check_delivery_delay(there).await);
@@ -194,12 +195,12 @@ impl PulsarTarget {
                     continue;
                 };
                 if let Some((_, count)) = plan {
-                    // The check of its creation replaces those that need the topic.
                     let needs_topic = |it: &Checked| {
                         it.aspect == "partitions"
                             || (it.aspect == "produce" && it.grade == Grade::Warning)
                     };
                     findings.retain(|it| it.topic.as_ref() != Some(topic) || !needs_topic(it));
+                    findings.extend(deferred(topic));
                     findings.push(self.client.check_creation(topic, count, &planned).await);
                     findings.extend(self.client.check_encryption(topic).await);
                 }
@@ -241,7 +242,7 @@ impl PulsarTarget {
                 findings.extend(self.client.check_delivery_delay(topic).await);
 
                 findings.push(self.client.check_inactivity(topic).await);
-                // A topic has no message IDs before its copy. The cut-over compares them.
+
                 if plan.is_none() {
                     findings.push(self.client.check_message_ids(topic, source, at_source).await);
                 }
@@ -343,6 +344,15 @@ impl From<PulsarError> for Error {
             PulsarError::Tls { .. } | PulsarError::Unfit(_) => Self::other(error),
         }
     }
+}
+
+/// What later commands check for a topic that `replicate` will create.
+fn deferred(topic: &str) -> [Checked; 2] {
+    [
+        ("produce", "replicate creates the topic, and then checks its access"),
+        ("message-ids", "the copies have no IDs yet; cutover compares them"),
+    ]
+    .map(|(aspect, detail)| Checked::new(Some(topic), aspect, (Grade::Ok, detail.into())))
 }
 
 /// A region stores no partition count, so the highest partition index determines it.

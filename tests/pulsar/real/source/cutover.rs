@@ -149,6 +149,7 @@ fn operations_take_a_pattern_and_check_groups_equal_findings() {
     let Route { shell, west, namespace, .. } = &route;
     let other = route.topic("other");
     route.create_partitions("p", 8);
+    route.admin(format!("ttl {namespace} 86400"));
     let [said, _] = shell.run(&route.line("check", &format!("--match {namespace}/p")), 0);
     assert!(said.lines().count() < 40 && said.contains("(8 partitions)"), "{said}");
     route.replicate(&format!("--match {namespace}/*"), 0);

@@ -231,7 +231,7 @@ fn way_back_waits_until_the_old_anchor_cannot_fill_a_quota() {
     route.cutover("", 0);
     route.admin(format!("quota {} 100000", route.namespace));
     let said = route.failure(&route.back("replicate"));
-    assert!(said.contains("remote remove east"), "{said}");
+    assert!(said.contains("delete it there with georepl remote remove"), "{said}");
     assert!(route.show("east", &topic, "stats")["subscriptions"]["georepl.west"].is_null());
     route.shell.run(&format!("remote remove east {topic} --region {} --yes", route.west), 0);
     route.shell.run(&route.back("replicate"), 0);
@@ -386,10 +386,7 @@ fn topics_that_the_remote_deletes_as_inactive_get_go_and_a_warning() {
     route.create_partitions("p", 1);
     let selection = format!("--match {}/* --policies", route.namespace);
     let said = route.shell.run(&route.line("check", &selection), 0).concat();
-    assert!(
-        said.contains("after 10 s without producers") && said.contains("not checked"),
-        "{said}"
-    );
+    assert!(said.contains("after 10 s without producers"), "{said}");
 
     route.copy_all();
     // An owner that has no producer at the remote, as after an idle minute.

@@ -80,7 +80,10 @@ fn namespace_is_migrated_and_moved_back() {
     route.consume(&topic, "app --count 9 --leave 2,6");
     DEFAULTS.java(format!("detach west {topic}"));
     let said = waiting.go();
-    assert!(said.lines().all(|line| line.len() <= 120), "{said}");
+    assert!(
+        said.lines().all(|line| line.len() <= 120 || line.starts_with("    georepl ")),
+        "{said}"
+    );
     drop(following);
     until("the anchor to be free", || (route.why(&topic)["reason"] == "not-running").then_some(()));
     assert_eq!(DEFAULTS.numbers("east", &topic), Vec::from_iter(0..11));

@@ -52,10 +52,13 @@ fn remove_ledger_order_warnings(report: &mut Value) {
     }
 }
 
-/// A later `check` may have more findings.
+/// A later `check` may have more findings. Since 0.1.4, what `replicate` will create or copy is no warning.
 fn assert_has_findings(released: &Value, found: &Value) {
-    for finding in released.as_array().unwrap() {
-        let is_same = |other| differences(finding, other, VARYING).is_empty();
+    for mut finding in released.as_array().unwrap().clone() {
+        if ["policies", "produce", "message-ids"].iter().any(|it| finding["aspect"] == *it) {
+            finding["grade"] = "ok".into();
+        }
+        let is_same = |other| differences(&finding, other, VARYING).is_empty();
         assert!(found.as_array().unwrap().iter().any(is_same), "{finding} is not in {found}");
     }
 }

@@ -66,9 +66,7 @@ impl PulsarRemote {
         let (admin, namespace) = (self.cluster.admin(), namespace_path(topic));
         let limit = admin.get(&format!("{namespace}/maxTopicsPerNamespace")).await?;
         let Some(limit @ 1..) = limit.as_u64() else {
-            return Ok(ok(
-                "replicate creates the missing topic or partitions, and then checks its access",
-            ));
+            return Ok(ok("georepl creates the missing topic or partitions"));
         };
         let listed = admin.names(&format!("{namespace}/topics")).await?;
         let others = listed
