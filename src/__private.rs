@@ -7,6 +7,7 @@ pub use crate::finding::{
     Cause, Finding, Group, Remedy, Scope, Selection, Step, Subject, counted, group, quote, root,
     split,
 };
+use crate::manager::assess::{Reason, paused};
 use crate::manager::{Manager, Progress, Remote, Snapshot};
 
 /// For the commands that are suggested without a report's selection.
@@ -20,12 +21,14 @@ pub fn with_address(remote: Remote, address: String) -> Remote {
 }
 
 pub fn finding_of_why(status: &ReplicationStatus) -> Finding {
-    match status.finding.clone() {
+    let finding = match status.finding.clone() {
         Some(finding) => Finding { backlog: status.backlog, ..finding },
-        None => Finding::new(&status.reason, &status.why)
-            .topic(&*status.topic)
-            .remote(status.remote.as_deref()),
-    }
+        None if status.reason == Reason::Paused.name() && !status.stuck => {
+            Finding { backlog: status.backlog, ..paused() }
+        }
+        None => Finding::new(&status.reason, &status.why),
+    };
+    finding.topic(&*status.topic).remote(status.remote.as_deref())
 }
 
 pub fn finding_of_cursor(cursor: &CursorStatus) -> Option<Finding> {
@@ -58,8 +61,5 @@ pub fn finding_of_blocker(blocker: &crate::admin::Blocker, remote: &str) -> Find
     if finding.remedies.is_empty() { finding } else { finding.remote(remote) }
 }
 
-/// Lets `check` suggest commands for the manager's source.
 #[cfg(feature = "pulsar")]
-pub fn set_source(target: &mut crate::manager::PulsarTarget, manager: &Manager) {
-    target.source_address = manager.address();
-}
+pub use crate::manager::pulsar::check_with_refusals;

@@ -314,6 +314,15 @@ pub(crate) struct CutoverRequest {
     pub(crate) live: LiveFlags,
 }
 
+/// One row of `check`.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct CheckRow {
+    #[serde(flatten)]
+    pub(crate) checked: georepl::replicator::pulsar::source::Checked,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) finding: Option<georepl::__private::Finding>,
+}
+
 /// The options of a cut-over beside running applications.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct LiveFlags {

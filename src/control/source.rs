@@ -1,5 +1,8 @@
 //! What commands do differently if their source is a Pulsar cluster.
 
+use std::collections::BTreeMap;
+
+use georepl::__private::{check_with_refusals, root};
 use georepl::Error;
 use georepl::admin::{Admin, Cutover, CutoverOptions, PolicyFinding, PolicyOutcome};
 use georepl::manager::NameMap;
@@ -8,7 +11,7 @@ use georepl::replicator::pulsar::failover::Subscriptions;
 use georepl::replicator::pulsar::source::Checked;
 use georepl::replicator::pulsar::{Grade, PulsarRemote, PulsarSource};
 
-use super::protocol::{Command, CutoverRequest, PolicyFlags, Run};
+use super::protocol::{CheckRow, Command, CutoverRequest, PolicyFlags, Run};
 use super::pulsar;
 use super::request::{PROGRESS_INTERVAL, ProgressSender, report};
 use crate::config::Pulsar;
@@ -42,7 +45,7 @@ pub(super) async fn check(
     to: Option<&Pulsar>,
     (names, policies): (&NameMap, PolicyFlags),
     named: &[String],
-) -> Result<Vec<Checked>, Error> {
+) -> Result<Vec<CheckRow>, Error> {
     let not_pulsar = || Error::invalid("this check needs a Pulsar cluster as its source");
     let source = admin.manager().pulsar_source().ok_or_else(not_pulsar)?;
     source.log_in().await?;
@@ -55,6 +58,7 @@ pub(super) async fn check(
         findings.extend(source.check(topic).await);
         findings.extend(source.check_anchor(topic, to.and_then(Pulsar::name)).await);
     }
+    let mut refusals = BTreeMap::new();
     if let Some(to) = to {
         to.name().map(|name| admin.manager().check_remote_name(name)).transpose()?;
         let mut differences = Vec::new();
@@ -74,15 +78,16 @@ pub(super) async fn check(
             missing.any(|it| topic.starts_with(&format!("persistent://{}/", it.resource)))
         };
         let (planned, existing): (Vec<_>, Vec<_>) = topics.into_iter().partition(is_missing);
-        let mut target = pulsar::target(admin, to, names, None)?;
-        georepl::__private::set_source(&mut target, admin.manager());
-        findings.extend(target.check(source, to.name(), &existing).await);
+        let target = pulsar::target(admin, to, names, None)?;
+        let (checked, refused) = check_with_refusals(&target, source, to.name(), &existing).await;
+        findings.extend(checked);
+        refusals = refused;
         for topic in &planned {
             findings.extend(Box::pin(target.check_planned(source, topic)).await);
         }
         if policies.policies {
             for finding in &mut findings {
-                regrade_if_cured(source, finding).await;
+                regrade_if_cured(source, &differences, finding).await;
             }
         }
         for finding in &differences {
@@ -93,22 +98,38 @@ pub(super) async fn check(
         }
     }
     findings.sort_by(|a, b| a.topic.cmp(&b.topic));
-    Ok(findings)
+    let row = |checked: Checked| {
+        let topic = checked.topic.as_ref().filter(|_| checked.aspect == "repeats");
+        CheckRow { finding: topic.and_then(|it| refusals.remove(it)), checked }
+    };
+    Ok(findings.into_iter().map(row).collect())
 }
 
 /// A migration cures two warnings about the remote as it is now.
-async fn regrade_if_cured(source: &PulsarSource, finding: &mut Checked) {
-    let cure = match (finding.grade, &*finding.aspect, &finding.topic) {
-        (Grade::Warning, "retention", _) => "the remote gets the source's retention",
-        (Grade::Warning, "inactive-topics", Some(topic)) => {
-            match Subscriptions::of(source, topic).clients().await {
-                Ok(Some(it)) if !it.subscriptions.is_empty() => {
-                    "the remote gets the topic's subscriptions, and the source's policy"
-                }
-                _ => return,
-            }
-        }
-        _ => return,
+async fn regrade_if_cured(
+    source: &PulsarSource,
+    differences: &[PolicyFinding],
+    finding: &mut Checked,
+) {
+    let (Grade::Warning, aspect @ ("retention" | "inactive-topics"), Some(topic)) =
+        (finding.grade, &*finding.aspect, &finding.topic)
+    else {
+        return;
+    };
+    let is_its_retention = |it: &PolicyFinding| {
+        let applies = it.resource == root(topic)
+            || topic.starts_with(&format!("persistent://{}/", it.resource));
+        applies && it.setting == "retention" && it.outcome == PolicyOutcome::Pending
+    };
+    let cure = if aspect == "retention" && differences.iter().any(is_its_retention) {
+        "the remote gets the source's retention"
+    } else if aspect == "inactive-topics"
+        && let Ok(Some(clients)) = Subscriptions::of(source, topic).clients().await
+        && !clients.subscriptions.is_empty()
+    {
+        "with --subscriptions, the remote's topic has a subscription"
+    } else {
+        return;
     };
     (finding.grade, finding.detail) = (Grade::Ok, cure.into());
 }

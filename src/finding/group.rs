@@ -30,7 +30,12 @@ impl Group<'_> {
     pub fn lines_with_hint(&self, limit: usize, hint: &str) -> Vec<String> {
         let mut causes = split(self.0.iter().copied(), |it| {
             let has_backlog = it.backlog.map(|entries| entries > 0);
-            (it.identity(), it.subject.topic.is_some(), &it.subject.subscription, has_backlog)
+            (
+                without_own_name(it),
+                it.subject.topic.is_some(),
+                &it.subject.subscription,
+                has_backlog,
+            )
         });
         let rest = causes.split_off(limit.min(causes.len())).concat();
         let mut lines = Vec::from_iter(causes.iter().map(|alike| describe(alike, limit)));
@@ -57,6 +62,23 @@ impl Group<'_> {
         parts.extend(self.steps(scope, NAMES_MAX).iter().map(Step::to_string));
         parts.join("; ")
     }
+}
+
+/// A broker's or a peer's message may name the topic that it is about, also under another namespace.
+fn without_own_name(finding: &Finding) -> String {
+    let Some((_, name)) = finding.subject.topic.as_deref().and_then(|it| it.rsplit_once('/'))
+    else {
+        return finding.identity().into();
+    };
+    let is_end =
+        |rest: &&str| !rest.starts_with(|it: char| it.is_alphanumeric() || "-_".contains(it));
+    let parts = finding.identity().split('/').map(|part| {
+        [name, root(name)]
+            .iter()
+            .find_map(|it| part.strip_prefix(it).filter(is_end))
+            .unwrap_or(part)
+    });
+    Vec::from_iter(parts).join("/")
 }
 
 fn describe(alike: &[&Finding], limit: usize) -> String {

@@ -148,9 +148,13 @@ impl Target<'_> {
     fn selector(&self, remote: Option<&str>) -> Option<Vec<String>> {
         let selection = self.scope.selection.as_ref();
         let names = selection.map_or_else(|| self.topics.clone(), |it| it.shorten(&self.topics));
-        match selection {
-            Some(it) if names.len() > NAMED_MAX && it.is_only(&self.topics, remote) => {
-                Some(it.arguments())
+        match selection.filter(|_| names.len() > NAMED_MAX) {
+            Some(it) if it.is_only(&self.topics, remote) => Some(it.arguments()),
+            Some(it)
+                if let Some(whole) = it.whole_namespaces(&self.topics, remote)
+                    && whole.matching.len() <= self.limit =>
+            {
+                Some(whole.arguments())
             }
             _ => (names.len() <= self.limit).then(|| names.into_iter().map(Into::into).collect()),
         }
@@ -170,9 +174,7 @@ impl Target<'_> {
 
     /// It changes nothing, so it may select more topics. Only a superuser can list all of a Pulsar cluster.
     fn why(&self, options: &[&str]) -> String {
-        let namespaces = self.topics.iter().filter_map(|it| it.rsplit_once('/'));
-        let globs = BTreeSet::from_iter(namespaces.map(|(namespace, _)| format!("{namespace}/*")));
-        let wider = Selection { matching: Vec::from_iter(globs), ..Selection::default() };
+        let wider = Selection::of_namespaces(&self.topics);
         let selection = self.scope.selection.as_ref().unwrap_or(&wider);
         self.on_source(&["why"], &selection.arguments(), options)
     }

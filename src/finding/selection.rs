@@ -45,12 +45,38 @@ impl Selection {
             topics.contains(&*format!("{name}-partition-0"))
                 && !topics.contains(name)
                 && !incomplete.contains(name)
-                && self.has_all_partitions(name)
+                && self.has_whole(name)
         };
         topics.iter().map(|it| if is_whole(root(it)) { root(it) } else { it }).collect()
     }
 
-    fn has_all_partitions(&self, topic: &str) -> bool {
+    /// The namespaces of these topics, if they have no other.
+    pub(super) fn whole_namespaces(
+        &self,
+        topics: &BTreeSet<&str>,
+        remote: Option<&str>,
+    ) -> Option<Self> {
+        let mut namespaces = Self::of_namespaces(topics);
+        namespaces.topics = self.topics.clone();
+        let prefixes =
+            Vec::from_iter(namespaces.matching.iter().map(|it| it.trim_end_matches('*')));
+        namespaces.topics.retain(|topic, _| prefixes.iter().any(|it| topic.starts_with(it)));
+        // Only a glob for the whole namespace matches such a name.
+        let is_known =
+            prefixes.iter().all(|it| self.has_whole(&format!("{it}\u{1}any topic\u{1}")));
+        (is_known && namespaces.is_only(topics, remote)).then_some(namespaces)
+    }
+
+    pub(super) fn of_namespaces(topics: &BTreeSet<&str>) -> Self {
+        let namespaces =
+            BTreeSet::from_iter(topics.iter().map(|it| {
+                it.rsplit_once('/').map_or("", |(_, name)| &it[..it.len() - name.len()])
+            }));
+        Self { matching: namespaces.iter().map(|it| format!("{it}*")).collect(), ..Self::default() }
+    }
+
+    /// Whether it selects the topic with all its partitions.
+    fn has_whole(&self, topic: &str) -> bool {
         let matches = self.matching.iter().any(|glob| WildMatch::new(glob).matches(topic));
         let is_named = self.named.iter().any(|it| it == topic);
         self.except.is_empty() && (matches || is_named || self.arguments().is_empty())

@@ -35,6 +35,13 @@ fn causes_share_a_line_by_their_variant_and_not_by_their_wording() {
 }
 
 #[test]
+fn message_that_names_its_topic_is_one_cause() {
+    let findings = ["t1", "t10"]
+        .map(|it| Finding::new("failed", format!("x/{it} is denied")).topic(&*format!("n/{it}")));
+    assert_eq!(group(&findings)[0].lines(9), ["n/t1, n/t10: for example in t1: x/t1 is denied"]);
+}
+
+#[test]
 fn line_adds_up_the_backlogs_and_leaves_out_the_topics_without_one() {
     let mut findings = paused("a b c");
     findings.iter_mut().zip([700, 33, 0]).for_each(|(it, entries)| it.backlog = Some(entries));
@@ -59,6 +66,8 @@ fn command_selects_the_whole_group_and_nothing_else() {
         ("a b c d", all("a b c d"), ""),
         ("a b c d", matching("?", "a b c d"), "--match '?'"),
         ("a b c d", all("a b c d e"), "a b c d"),
+        ("n/a n/b n/c n/d", all("n/a n/b n/c n/d o/a"), "--match 'n/*'"),
+        ("n/a n/b n/c n/d", matching("*/?", "n/a n/b n/c n/d o/a"), "n/a n/b n/c n/d"),
     ] {
         let expected = format!("georepl resume --remote east {expected}");
         assert_eq!(command(&paused(topics), selection, 9), expected.trim_end());

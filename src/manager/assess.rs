@@ -294,6 +294,7 @@ impl Subject<'_> {
             let reason = reason.as_ref().map(|it| format!("with reason {it} ")).unwrap_or_default();
             let detail = format!("the last one stopped {reason}{} ago: {why}", approximate(*ago));
             found = found.and(note(detail).variant(variant_of(stop)));
+            found.detail += "; fix that first";
         }
         let advice = match self.has_rules {
             true => Some(format!("no rule sends this topic to {}, so add one", self.remote)),

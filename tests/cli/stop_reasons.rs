@@ -92,7 +92,7 @@ fn remote_that_lost_data_is_still_named_when_no_replicator_runs() {
     assert!(stopped.contains("the remote lost data") && stopped.contains("seek"), "{stopped}");
     for part in [
         "no replicator is running; the last one stopped ",
-        &format!(" ago: {stopped}\n  to send the lost entries again"),
+        &format!(" ago: {stopped}; fix that first\n  to send the lost entries again"),
         &format!("--from {} --to {} persistent://public/default/orders", site.west, site.east),
     ] {
         assert!(said.contains(part), "{part}: {said}");

@@ -8,8 +8,9 @@ use wildmatch::WildMatch;
 use super::facts::{Exclusion, Facts, RemoteTopic, Replication, Survey};
 use super::report::{Blocker, BlockerReason as Reason, PartitionEvidence, SubscriptionEvidence};
 use crate::error::ErrorKind;
-use crate::finding::{Finding, counted, root};
+use crate::finding::{Finding, counted};
 use crate::manager::pulsar::{Handover, Shortfall};
+use crate::source::pulsar::OPEN_GAP;
 
 /// What the operator has asked for.
 #[derive(Clone, Copy)]
@@ -85,41 +86,58 @@ pub(super) fn decide(facts: &Facts, request: Request<'_>) -> Verdict {
 pub(super) fn applications(topic: &str, survey: &Survey, request: Request<'_>) -> Vec<Blocker> {
     let Survey { clients, pending_acks, .. } = survey;
     let mut found = Vec::new();
-    let mut add = |reason, subscription: Option<&String>, detail: &str| {
+    let mut add = |reason, subscription: Option<&String>, variant: &str, detail: &str| {
         if !request.is_consumers_only
             || subscription.is_some_and(|name| selects(request.selection, name))
         {
             found.push(Blocker {
                 subscription: subscription.cloned(),
-                // One client stands for those of a topic and a subscription.
-                ..Blocker::new(reason, Some(topic), detail).variant(root(topic))
+
+                ..Blocker::new(reason, Some(topic), detail).variant(variant)
             });
         }
     };
     for producer in &clients.producers {
-        add(Reason::ProducerConnected, None, &format!("{producer} is connected to the source"));
+        add(
+            Reason::ProducerConnected,
+            None,
+            host(producer),
+            &format!("{producer} is connected to the source"),
+        );
     }
     for (cluster, address) in &clients.inbound {
         if cluster != request.remote {
             let detail =
                 format!("the replicator of {cluster} at {address} is connected to the source");
-            add(Reason::ProducerConnected, None, &detail);
+            add(Reason::ProducerConnected, None, cluster, &detail);
         }
     }
     for (name, consumer) in &clients.consumers {
         add(
             Reason::ConsumerConnected,
             Some(name),
+            host(consumer),
             &format!("{consumer} is connected to the source"),
         );
     }
     if clients.transactions > 0 {
-        add(Reason::OpenTransaction, None, "an open transaction has published to it");
+        add(Reason::OpenTransaction, None, "messages", "an open transaction has published to it");
     }
     for name in pending_acks {
-        add(Reason::OpenTransaction, Some(name), "an open transaction has acknowledged entries");
+        add(
+            Reason::OpenTransaction,
+            Some(name),
+            "acks",
+            "an open transaction has acknowledged entries",
+        );
     }
     found
+}
+
+/// One client stands for those of its host. `Clients` has each as `NAME at HOST:PORT`.
+fn host(client: &str) -> &str {
+    let address = client.rsplit(' ').next().unwrap_or(client);
+    address.rsplit_once(':').map_or(address, |(host, _)| host)
 }
 
 struct Judge<'a> {
@@ -286,7 +304,7 @@ impl Judge<'_> {
         }
         if !self.facts.is_copied() && !may_be_behind {
             let behind = format!("{} not replicated", counted(anchor.backlog, "entry"));
-            match failure {
+            match failure.as_ref().filter(|_| anchor.gap.is_none()) {
                 Some(failure) => self.block_for(Reason::NotCopied, failure),
                 None => self.add(self.blocker(Reason::NotCopied, behind).variant("backlog")),
             }
@@ -495,7 +513,10 @@ impl Judge<'_> {
         }
         for difference in &self.facts.differences {
             // A comparison also reports the anchor's gap.
-            if self.verdict.blockers.iter().all(|it| it.detail != *difference) {
+            let is_known = |it: &Blocker| {
+                it.detail == *difference || (it.reason == Reason::Gap && difference == OPEN_GAP)
+            };
+            if !self.verdict.blockers.iter().any(is_known) {
                 self.block(Reason::Differs, difference);
             }
         }

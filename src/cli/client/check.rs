@@ -17,7 +17,7 @@ use crate::cli::args::CheckArgs;
 use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
 use crate::config::{Location, Remote};
-use crate::control::protocol::{Command, PolicyFlags, Renames};
+use crate::control::protocol::{CheckRow, Command, PolicyFlags, Renames};
 use crate::control::{Exit, Failure};
 
 const LINES_PER_ASPECT: usize = 5;
@@ -27,7 +27,7 @@ pub(super) async fn run(args: CheckArgs, mut interrupt: Interrupt) -> Result<Hea
     let patterns = matching.globs();
     let view = View::new(from.as_ref(), verbose).cut_at(LINES_PER_ASPECT);
     let format =
-        |out: &mut dyn Write, all: &Vec<Checked>| show::wrapped(out, |out| write(out, all, &view));
+        |out: &mut dyn Write, all: &Vec<CheckRow>| show::wrapped(out, |out| write(out, all, &view));
     let (map, policies) = (Renames::from(map), PolicyFlags::from(policies));
     let usage = |why| Failure::new(Exit::Usage, why);
     let to = match to {
@@ -89,15 +89,16 @@ pub(super) async fn run(args: CheckArgs, mut interrupt: Interrupt) -> Result<Hea
 }
 
 /// The worst come first. One cause counts once, however many topics have it.
-fn write(out: &mut dyn Write, all: &[Checked], view: &View) -> io::Result<Health> {
+fn write(out: &mut dyn Write, all: &[CheckRow], view: &View) -> io::Result<Health> {
     let mut sections = BTreeMap::<_, Vec<_>>::new();
-    for Checked { topic, aspect, grade, detail, .. } in all {
-        let finding = Finding::new(aspect, detail).topic(topic.as_deref());
+    for CheckRow { checked: Checked { topic, aspect, grade, detail, .. }, finding } in all {
+        let finding =
+            finding.clone().unwrap_or_else(|| Finding::new(aspect, detail)).topic(topic.as_deref());
         sections.entry((Reverse(*grade), aspect)).or_default().push(finding);
     }
     let (mut passed, mut warnings, mut failed) = (0, 0, 0);
     for ((Reverse(grade), aspect), findings) in sections {
-        let causes = group(&findings)[0].lines(usize::MAX).len();
+        let causes: usize = group(&findings).iter().map(|it| it.lines(usize::MAX).len()).sum();
         match grade {
             Grade::Ok => passed += causes,
             Grade::Warning => warnings += causes,

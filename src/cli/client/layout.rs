@@ -6,6 +6,8 @@ use std::io::IsTerminal;
 use comfy_table::presets::ASCII_BORDERS_ONLY_CONDENSED;
 use textwrap::{Options, WordSplitter};
 
+/// The first cell of a row with totals.
+pub(super) const TOTAL: &str = "total";
 const PIPE_WIDTH: usize = 120;
 /// Text in a narrower column is hard to read.
 const TEXT_WIDTH_MIN: usize = 40;
@@ -132,7 +134,11 @@ impl Table {
         for row in &self.rows {
             if !row[0].is_empty() && row[0] != heading {
                 heading = &row[0];
-                lines.push(format!("{} {heading}", self.header[0]));
+                lines.push(if heading == TOTAL {
+                    TOTAL.into()
+                } else {
+                    format!("{} {heading}", self.header[0])
+                });
             }
             let fields = self.header.iter().zip(row).skip(1).filter(|(_, cell)| !cell.is_empty());
             let text =

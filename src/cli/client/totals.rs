@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use georepl::__private::{counted, root, split};
 
-use super::layout::{Table, table};
+use super::layout::{TOTAL, Table, table};
 use super::view::View;
 
 /// A longer table ends with its totals.
@@ -26,7 +26,7 @@ pub(super) enum Cell {
 pub(super) struct Row {
     pub(super) topic: String,
     pub(super) cells: Vec<Cell>,
-    /// The rows with the greatest stay in a table that is cut.
+    /// A rank, and an amount that partitions add up. The rows with the greatest stay in a table that is cut.
     pub(super) severity: [u64; 2],
 }
 
@@ -48,7 +48,7 @@ pub(super) fn summarize(header: &[&str], mut rows: Vec<Row>, view: &View) -> Tab
             counted(hidden, "more row")
         ));
     }
-    rows.extend(total.map(|it| Row { topic: "total".into(), ..it }));
+    rows.extend(total.map(|it| Row { topic: TOTAL.into(), ..it }));
     for Row { topic, cells, .. } in rows {
         table.add_row([topic].into_iter().chain(cells.into_iter().map(Cell::into_text)));
     }
@@ -75,8 +75,10 @@ impl Row {
 
     fn plus(self, other: Self) -> Self {
         let cells = self.cells.into_iter().zip(other.cells).map(|(a, b)| a.plus(b)).collect();
-        let severity =
-            [0, 1].map(|index| self.severity[index].saturating_add(other.severity[index]));
+        let severity = [
+            self.severity[0].max(other.severity[0]),
+            self.severity[1].saturating_add(other.severity[1]),
+        ];
         Self { topic: self.topic, cells, severity }
     }
 }

@@ -53,6 +53,10 @@ fn write(out: &mut dyn Write, statuses: &[ReplicationStatus], view: &View) -> io
     let mut worst_first = Vec::from_iter(statuses);
     worst_first.sort_by_key(|it| Reverse((it.stuck, it.backlog)));
     let mut findings = Vec::from_iter(worst_first.into_iter().map(finding_of_why));
+    // A replication that has sent everything need not run again, as after a cut-over.
+    if statuses.iter().all(|it| !it.stuck) {
+        findings.iter_mut().for_each(|it| it.remedies.retain(|it| *it == Remedy::Resume));
+    }
     findings.extend(statuses.iter().filter_map(quarantine));
     view.findings(out, "", &findings)?;
     Ok(if statuses.iter().any(|it| it.stuck) { Health::Unhealthy } else { Health::Healthy })

@@ -21,8 +21,8 @@ pub use self::backup::{
 };
 pub(crate) use self::backup::{Records, Run};
 pub(crate) use self::policies::PolicySync;
-pub use self::target::PulsarTarget;
 pub(crate) use self::target::partition_counts;
+pub use self::target::{PulsarTarget, check_with_refusals};
 pub(crate) use self::transfer::{Handover, HandoverPlan, Shortfall};
 pub(super) use self::transfer::{deselect, follow_idle, forget, from_region, select};
 use super::Manager;

@@ -16,6 +16,7 @@ use super::backup::{SubscriptionPositions, partition_count};
 use super::destination::Destination;
 use super::transfer::Pair;
 use crate::error::{Error, ErrorKind};
+use crate::finding::Finding;
 use crate::manager::Retries;
 use crate::manager::names::NameMap;
 use crate::manager::remote::{Diagnostics, Remote};
@@ -28,8 +29,6 @@ pub struct PulsarTarget {
     /// Set if missing topics are created.
     create_from: Option<Template>,
     names: NameMap,
-    /// For the commands that `check` suggests.
-    pub(crate) source_address: Option<Arc<str>>,
 }
 
 /// What gives a created topic its partition count.
@@ -43,12 +42,7 @@ enum Template {
 impl PulsarTarget {
     /// A target that uses this client and creates no topics.
     pub fn new(client: PulsarRemote) -> Self {
-        Self {
-            client: Arc::new(client),
-            create_from: None,
-            names: NameMap::default(),
-            source_address: None,
-        }
+        Self { client: Arc::new(client), create_from: None, names: NameMap::default() }
     }
 
     /// Creates missing topics through the admin API. A partitioned topic gets as many partitions as
@@ -139,7 +133,7 @@ impl PulsarTarget {
         name: Option<&str>,
         topics: &[String],
     ) -> Vec<Checked> {
-        self.check_boxed(source, name, topics).await
+        self.check_boxed(source, name, topics).await.0
     }
 
     /// For a topic whose namespace `replicate` will create. That starts with the brokers' defaults.
@@ -162,9 +156,9 @@ impl PulsarTarget {
         source: &'a PulsarSource,
         name: Option<&'a str>,
         topics: &'a [String],
-    ) -> BoxFuture<'a, Vec<Checked>> {
+    ) -> BoxFuture<'a, (Vec<Checked>, BTreeMap<String, Finding>)> {
         Box::pin(async move {
-            let mut needs = Vec::new();
+            let (mut needs, mut refusals) = (Vec::new(), BTreeMap::new());
             for topic in topics {
                 let count = async { source.partitions(partition_of(topic)?.0).await.ok()? };
                 let (topic, partitions) = (self.names.apply(topic), count.await);
@@ -210,13 +204,10 @@ impl PulsarTarget {
                         Ok(warning) => break warning.map(|it| (Grade::Warning, it)),
                         Err(error) if retries.follow(Some(&error)).await => {}
                         Err(error) => {
-                            let finding = error.finding().topic(&**at_source).remote(name);
-                            let text = if name.is_some() {
-                                finding.text(self.source_address.as_deref())
-                            } else {
-                                finding.detail
-                            };
-                            break Some((Grade::Failed, text));
+                            refusals.extend(
+                                name.map(|it| (at_source.clone(), error.finding().remote(it))),
+                            );
+                            break Some((Grade::Failed, error.to_string()));
                         }
                     }
                 };
@@ -250,7 +241,7 @@ impl PulsarTarget {
             for finding in &mut findings {
                 finding.topic = finding.topic.as_deref().map(|it| self.names.revert(it));
             }
-            findings
+            (findings, refusals)
         })
     }
 
@@ -344,6 +335,16 @@ impl From<PulsarError> for Error {
             PulsarError::Tls { .. } | PulsarError::Unfit(_) => Self::other(error),
         }
     }
+}
+
+/// As [`PulsarTarget::check`]. It also returns, by topic, the finding behind a failed aspect `repeats`.
+pub async fn check_with_refusals(
+    target: &PulsarTarget,
+    source: &PulsarSource,
+    name: Option<&str>,
+    topics: &[String],
+) -> (Vec<Checked>, BTreeMap<String, Finding>) {
+    target.check_boxed(source, name, topics).await
 }
 
 /// What later commands check for a topic that `replicate` will create.

@@ -95,6 +95,10 @@ impl Anchor {
     }
 }
 
+/// A comparison has only text for it. That is the same for every topic, and `why` has the positions.
+pub(crate) const OPEN_GAP: &str =
+    "gap: the source may have deleted entries before they were replicated";
+
 pub(crate) fn describe_gap(gap: Gap) -> source::Gap {
     source::Gap::new(Finding::new("gap", gap).variant(format!("{:?}", gap.kind)), gap.blocks())
 }

@@ -22,7 +22,7 @@ use georepl_replicator::{Change, Replicator, SchemaSource};
 use georepl_storage::{Advice, EntryId, LedgerId};
 use wildmatch::WildMatch;
 
-pub(crate) use self::anchor::{Anchor, Obstacle, describe_gap};
+pub(crate) use self::anchor::{Anchor, OPEN_GAP, Obstacle, describe_gap};
 pub(crate) use self::notes::{
     Notes, RestoreWatch, UNREAD, clear_stall, pair_of, place_of, record_stall,
 };
@@ -32,7 +32,7 @@ use super::{
     TopicSource, never_replicated,
 };
 use crate::error::{Error, ErrorKind};
-use crate::finding::Finding;
+use crate::finding::{Finding, Remedy};
 use crate::pattern::Pattern;
 
 pub(crate) const ORIGIN: Place = Place { ledger: LedgerId(0), entries: 0 };
@@ -116,6 +116,8 @@ impl TopicSource for ClusterSource {
             let notes = Notes::parse(&notes);
             let mark_delete = mark_delete(&ledgers, place);
             let backlog = Some(backlog + evicted.unwrap_or(0));
+            let has_lost_all = progress.loss.is_some_and(|it| it.left.is_none());
+            let refill = has_lost_all.then(|| Remedy::Seek { to: "earliest".into() });
             let mut record = ReplicationRecord {
                 cursor: CursorRecord { name, mark_delete, backlog, error: None },
                 lacks_position: !is_recorded,
@@ -127,7 +129,7 @@ impl TopicSource for ClusterSource {
                 shard: notes.shard.clone(),
                 read_path: notes.read_path.clone().filter(|_| owner.is_some()),
                 owner,
-                loss: super::remote_loss(&progress).or_else(|| {
+                loss: super::remote_loss(&progress).map(|it| it.remedy(refill)).or_else(|| {
                     evicted.map(|it| Finding::with_figures("evicted", describe_evicted(it)))
                 }),
                 lost_entries: lost_before(&ledgers, &progress, place),
@@ -372,7 +374,7 @@ impl TopicSource for ClusterSource {
         let lacking = selected.into_iter().filter(|(_, it)| it.missing > 0 && needs_sync(it));
         let lacking =
             lacking.filter_map(|(name, it)| Some(format!("subscription {name}: {}", it.problem?)));
-        let gap = gap.map(|gap| describe_gap(gap).finding.detail);
+        let gap = gap.map(|_| OPEN_GAP.to_owned());
         let problems = gap.into_iter().chain(history).chain(reset).chain(lacking).collect();
         Ok(Replicated { mark_delete: mark_delete(&ledgers, place), progress, problems, ..found })
     }

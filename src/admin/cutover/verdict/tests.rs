@@ -182,7 +182,7 @@ fn accepting_a_gap_covers_the_failure_and_the_difference_that_it_causes() {
     let gap = |facts: &mut Facts| {
         facts.anchor().gap = Some(Finding::new("test", "gap"));
         facts.run().failure = Some(Finding::new("test", "stalled"));
-        facts.differences.push("gap".into());
+        facts.differences.push(OPEN_GAP.into());
     };
     check(|_| {}, &[(gap, "gap")]);
 }

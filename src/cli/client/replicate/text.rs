@@ -40,7 +40,10 @@ const fn has_failed(topic: &Progress) -> bool {
 fn row(it: &Progress) -> Row {
     let mut cells = [it.published, it.duplicate, it.filtered, it.rewinds].map(Cell::count).to_vec();
     cells.push(Cell::Count((!it.backlog_unknown).then_some(it.backlog)));
-    let severity = [u64::from(has_failed(it)) + it.backlog, it.published];
+    let severity = match has_failed(it) {
+        true => [u64::MAX, it.backlog],
+        false => [it.backlog, it.published],
+    };
     Row { topic: it.topic.clone(), cells, severity }
 }
 

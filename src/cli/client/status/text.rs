@@ -42,8 +42,7 @@ pub(super) fn write(out: &mut dyn Write, report: &Status, view: &View) -> io::Re
     section("", &["topic", "cursor", "shard", "process", "reads from"], &|topic| {
         processes(topic, view)
     })?;
-    let header =
-        ["topic", "cursor", "subscription", "would lose", "would repeat", "would skip", "problem"];
+    let header = ["topic", "cursor", "subscription", "would lose", "would repeat", "would skip"];
     section("entries after a failover now:\n", &header, &failovers)?;
     if topics.is_empty() {
         writeln!(out, "no topics")?;
@@ -94,16 +93,30 @@ fn findings(topics: &[TopicStatus]) -> Vec<Finding> {
         cursors.extend(it.cursors.iter().map(|cursor| (&*it.topic, cursor)));
     }
     cursors.sort_by_key(|(_, cursor)| Reverse(severity(cursor)));
-    found.extend(
-        cursors.into_iter().filter_map(|(topic, it)| Some(finding_of_cursor(it)?.topic(topic))),
-    );
+    for (topic, cursor) in cursors {
+        found.extend(finding_of_cursor(cursor).map(|it| it.topic(topic)));
+        for it in &cursor.subscriptions {
+            // The cursor's reason quotes one of these stored texts.
+            let is_new =
+                |problem: &&String| cursor.reason.as_ref().is_none_or(|it| !it.contains(*problem));
+            let Some(problem) = it.problem.as_ref().filter(is_new) else { continue };
+            let mut finding = Finding::new("subscription", problem).topic(topic);
+            finding.subject.subscription = Some(it.subscription.clone());
+            found.push(finding);
+        }
+    }
     found
 }
 
 fn severity(cursor: &CursorStatus) -> [u64; 2] {
-    let is_notable =
-        cursor.reason.is_some() || cursor.retrying || cursor.paused || cursor.quarantine.is_some();
-    [is_notable.into(), cursor.backlog.unwrap_or(0)]
+    let worst_last = [
+        true,
+        cursor.paused,
+        cursor.quarantine.is_some(),
+        cursor.retrying,
+        cursor.reason.is_some(),
+    ];
+    [worst_last.iter().rposition(|it| *it).unwrap_or(0) as u64, cursor.backlog.unwrap_or(0)]
 }
 
 fn cursors(topic: &TopicStatus, is_pulsar: bool) -> Vec<Row> {
@@ -114,7 +127,9 @@ fn cursors(topic: &TopicStatus, is_pulsar: bool) -> Vec<Row> {
     let mut own =
         [Cell::Text(topic.state.clone()), Cell::count(topic.entries), Cell::count(topic.bytes)];
     let mut row = |of_cursor: [Cell; 4], mut severity: [u64; 2]| {
-        severity[0] += u64::from(topic.reason.is_some());
+        if topic.reason.is_some() {
+            severity[0] = u64::MAX;
+        }
         // Only the first row has the topic's own columns.
         let own = std::mem::replace(&mut own, [Cell::EMPTY; 3]);
         Row {
@@ -187,7 +202,7 @@ fn failovers(topic: &TopicStatus) -> Vec<Row> {
             let mut cells =
                 vec![Cell::Text(cursor.cursor.clone()), Cell::Text(it.subscription.clone())];
             cells.extend(counts.map(Cell::count));
-            cells.push(Cell::Text(it.problem.clone().unwrap_or_default()));
+
             let severity = [it.problem.is_some().into(), counts.iter().sum()];
             rows.push(Row { topic: topic.topic.clone(), cells, severity });
         }
