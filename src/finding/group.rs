@@ -65,7 +65,7 @@ impl Group<'_> {
 }
 
 /// A broker's or a peer's message may name the topic that it is about, also under another namespace.
-fn without_own_name(finding: &Finding) -> String {
+pub(crate) fn without_own_name(finding: &Finding) -> String {
     let Some((_, name)) = finding.subject.topic.as_deref().and_then(|it| it.rsplit_once('/'))
     else {
         return finding.identity().into();

@@ -7,6 +7,7 @@ mod selection;
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::group::without_own_name;
 pub use self::group::{Group, group, split};
 pub use self::remedy::{Remedy, Scope, Step, quote};
 pub use self::selection::Selection;

@@ -53,7 +53,11 @@ impl Job {
 
     pub(super) fn warn(&self, cause: &dyn Display) {
         let (topic, remote) = self.link();
-        tracing::warn!(topic, remote, "replication failed: {cause}");
+        if let Some(line) =
+            self.quota.log_limit.admit(topic, format!("replication failed: {cause}"))
+        {
+            tracing::warn!(topic, remote, "{line}");
+        }
     }
 
     /// Logs a warning that `replicate --follow` prints.

@@ -15,6 +15,7 @@ mod attempt;
 mod context;
 mod discovery;
 mod job;
+mod log_limit;
 mod losses;
 mod monitor;
 mod names;

@@ -10,6 +10,7 @@ use georepl_replicator::{
 };
 use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
 
+use super::log_limit::LogLimit;
 use super::names::NameMap;
 use super::options::Options;
 use crate::error::Error;
@@ -50,12 +51,19 @@ pub(super) struct Quota {
     starts: Semaphore,
     /// Spaces out the handshakes of idle replications.
     pub(super) rechecks: Semaphore,
+    pub(super) log_limit: LogLimit,
 }
 
 impl Quota {
     pub(super) fn new(memory: MemoryShare) -> Self {
         let starts = Semaphore::new(CONCURRENT_LOCAL_STARTS as usize);
-        Self { limiter: RateLimiter::default(), memory, starts, rechecks: Semaphore::new(1) }
+        Self {
+            limiter: RateLimiter::default(),
+            memory,
+            starts,
+            rechecks: Semaphore::new(1),
+            log_limit: LogLimit::default(),
+        }
     }
 
     pub(super) async fn start_turn(&self, is_local: bool) -> Option<SemaphorePermit<'_>> {

@@ -91,8 +91,10 @@ impl<'a> Follower<'a> {
             let failure = Box::pin(self.sync(Round::Periodic, positions, cursor)).await.err();
             if let Some(error) = &failure
                 && failure != logged
+                && let Some(line) =
+                    self.job.quota.log_limit.admit(self.job.topic(), error.to_string())
             {
-                self.job.log_notice(error);
+                self.job.log_notice(&line);
             }
             if failure.is_none()
                 && let Ok(found) = Box::pin(self.ahead(Round::Periodic, cursor)).await
