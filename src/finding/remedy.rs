@@ -69,16 +69,14 @@ pub(super) fn render(findings: &[&Finding], scope: &Scope, limit: usize) -> Vec<
     let remote = subject.remote.as_deref().unwrap_or_default();
     let target = Target { scope, remote, topics, limit: limit.max(NAMED_MAX) };
     let step = |remedy: &Remedy| {
-        let is_alternative = *remedy >= Remedy::Clear && *remedy != remedies[0];
-        let purpose =
-            format!("{}{}", if is_alternative { "or else, " } else { "" }, target.purpose(remedy));
+        let purpose = target.purpose(remedy);
         match target.commands(remedy) {
             Some(commands) => Step { purpose, commands },
             None if *remedy == Remedy::Why => Step { purpose, commands: vec![target.why(&[])] },
             None => Step {
                 purpose: format!(
-                    "{purpose} takes {}; for the commands",
-                    counted(target.topics.len(), "topic name")
+                    "the remedy names {}; to see it",
+                    counted(target.topics.len(), "topic")
                 ),
                 commands: vec![target.why(&["--verbose"])],
             },
@@ -103,6 +101,9 @@ impl Target<'_> {
             Remedy::Resend => {
                 "to send the lost entries again, unless the last run had a wrong address".into()
             }
+            Remedy::Seek { to } if to == "earliest" => {
+                "to send all entries again, unless the last run had a wrong address".into()
+            }
             Remedy::Seek { to } => format!("to continue from {to}"),
             Remedy::AcceptGap => "to do without these entries".into(),
             Remedy::Resume => "to resume".into(),
@@ -110,8 +111,12 @@ impl Target<'_> {
             Remedy::Replicate { to: None, .. } => {
                 format!("to replicate to the address in ${}", self.variable())
             }
-            Remedy::Clear => "to dismiss this and skip the backlog".into(),
-            Remedy::Remove => format!("to delete the cursor for {remote} and give up its backlog"),
+            Remedy::Clear => "only if you want to skip the backlog".into(),
+            Remedy::Remove => {
+                format!(
+                    "only if you want to delete the cursor for {remote} and give up its backlog"
+                )
+            }
             Remedy::Unknown {} => "for a remedy that only the owner's newer release knows".into(),
         }
     }

@@ -303,19 +303,38 @@ impl Subject<'_> {
         if let Some(advice) = advice {
             return found.and(note(advice)).remedy(Remedy::Remove);
         }
+        // A command without the intended --map or --start would send messages where they do not belong.
+        if record.lacks_position || record.reached.is_none() && record.options.topic.is_none() {
+            let advice =
+                "its options are not stored, so start the daemon or your own replicate command";
+            let dismissal = if record.stop.is_some() { Remedy::Clear } else { Remedy::Remove };
+            return found
+                .and(note(advice.into()))
+                .remedy(record.lacks_position.then_some(dismissal));
+        }
         let (to, options) = (record.remote_address.clone(), record.options.arguments(self.topic));
-        let dismissal = if record.stop.is_some() { Remedy::Clear } else { Remedy::Remove };
-        found
-            .remedy(Remedy::Replicate { to, options })
-            .remedy(record.lacks_position.then_some(dismissal))
+        found.remedy(Remedy::Replicate { to, options })
     }
 }
 
 /// A stored stop has a reason's name and a text. The texts of these reasons have attempts or positions.
 pub(crate) fn variant_of(stop: &Stop) -> &str {
-    const WITH_FIGURES: [&str; 5] =
-        ["connecting", "remote-behind", "remote-ahead", "cursor-behind", "transaction-open"];
-    stop.reason.as_deref().filter(|it| WITH_FIGURES.contains(it)).unwrap_or(&stop.why)
+    const WITH_FIGURES: [&str; 6] = [
+        "connecting",
+        "remote-behind",
+        "remote-ahead",
+        "cursor-behind",
+        "transaction-open",
+        "sync-failed",
+    ];
+    match stop.reason.as_deref() {
+        Some(reason) if WITH_FIGURES.contains(&reason) => reason,
+        // The remote's or the storage's message follows the entry's position.
+        Some("refused" | "unreadable") if let Some((_, message)) = stop.why.split_once(": ") => {
+            message
+        }
+        _ => &stop.why,
+    }
 }
 
 /// Whether the replicator is stopped and can be started again.
@@ -330,9 +349,9 @@ pub(crate) fn paused() -> Finding {
 pub(super) fn mapped_elsewhere(earlier: &str, remote_topic: &str) -> Finding {
     let detail = format!(
         "earlier runs have sent this topic to {earlier}, and this one would continue in \
-         {remote_topic}; use the same mapping, or start over"
+         {remote_topic}; use the same mapping, or start over with georepl seek, which sends all again"
     );
-    Finding::with_figures("mapping", detail).remedy(Remedy::Seek { to: "earliest".into() })
+    Finding::with_figures("mapping", detail)
 }
 
 pub(super) fn diagnosed(diagnosis: &Diagnosis) -> Finding {

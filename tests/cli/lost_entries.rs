@@ -339,9 +339,8 @@ fn topics_that_are_not_there_are_named_and_keep_no_other_from_its_end() {
     let output = replicate(&["nothing", "orders", "nowhere"]);
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     let people = words(&output).0;
-    for missing in ["nothing", "nowhere"] {
-        let named = format!("{missing} to east: not replicated: there is no topic");
-        assert!(people.contains(&named), "{people}");
-    }
+    let line =
+        people.lines().find(|it| it.contains("not replicated: there is no topic")).expect(&people);
+    assert!(line.contains("/nothing") && line.contains("/nowhere"), "{people}");
     assert_eq!(Site::consumed(&site.east), ["one"]);
 }

@@ -93,6 +93,22 @@ fn printed_commands_refill_a_remote_that_was_restored_from_a_backup() {
 }
 
 #[test]
+fn no_command_guesses_a_mapping() {
+    let site = replicated(&["orders"]);
+    let mapped = |to: &str| {
+        run(&["replicate", "--from", &site.west, "--to", to, "--all", "--map", "public=shop"])
+    };
+    let (_, refusal) = words(&mapped(&site.east));
+    assert!(refusal.contains("use the same mapping") && !refusal.contains("--yes"), "{refusal}");
+
+    let file = site.east.replace("/east", "/north");
+    std::fs::write(&file, "").unwrap();
+    assert!(!mapped(&file).status.success());
+    let (why, _) = words(&site.on_west(&["why"]));
+    assert!(why.contains("options are not stored") && !why.contains("NORTH"), "{why}");
+}
+
+#[test]
 fn run_to_the_wrong_directory_does_not_replace_the_stored_address() {
     let site = replicated(&["orders"]);
     let wrong = site.east.replace("far away", "wrong");

@@ -299,7 +299,7 @@ impl Judge<'_> {
         }
         let may_be_behind = self.facts.is_live()
             && (self.request.is_dry || self.facts.source.clients.transactions > 0);
-        if !self.facts.is_copied() && may_be_behind && !anchor.is_running {
+        if !self.facts.is_copied() && may_be_behind && !anchor.is_running && failure.is_none() {
             self.warn("no replication is running, so cutover has to copy the rest itself");
         }
         if !self.facts.is_copied() && !may_be_behind {
@@ -388,6 +388,15 @@ impl Judge<'_> {
                 );
             }
             Some(Shortfall::Missing(_)) => match &cost.problem {
+                Some(problem)
+                    if self.facts.handover.iter().any(|it| it.undelivered.contains(name)) =>
+                {
+                    self.add(
+                        self.blocker(Reason::WouldLose, problem)
+                            .subscription(name)
+                            .variant("undelivered"),
+                    )
+                }
                 Some(problem) => self.block_subscription(name, Reason::WouldLose, problem),
                 None => self.add(
                     self.blocker(Reason::WouldLose, lost).subscription(name).variant("missing"),

@@ -39,6 +39,7 @@ pub(super) async fn run(args: CutoverArgs, interrupt: Interrupt) -> Result<Healt
     }
     let from = args.bookies.apply(from, None)?;
     let (map, run) = (args.map.into(), if args.dry_run { Run::Dry } else { Run::Real });
+    let moves_all = subscriptions.iter().all(|glob| glob == "*");
     let request = CutoverRequest {
         to,
         map,
@@ -74,7 +75,7 @@ pub(super) async fn run(args: CutoverArgs, interrupt: Interrupt) -> Result<Healt
     show::print(&report, &args.output, |out, report: &Cutover| {
         let partitions = report.partitions.iter().map(|it| &it.topic);
         let view = View::new(Some(&from), args.verbose).selected(&topics, &globs, partitions);
-        show::wrapped(out, |out| write(out, report, &view))
+        show::wrapped(out, |out| write(out, report, &view, moves_all))
     })
 }
 
@@ -136,12 +137,17 @@ impl Announcer {
     }
 }
 
-fn write(out: &mut dyn Write, report: &Cutover, view: &View) -> io::Result<Health> {
+fn write(
+    out: &mut dyn Write,
+    report: &Cutover,
+    view: &View,
+    moves_all: bool,
+) -> io::Result<Health> {
     blockers(out, report, &view.cut_at(LINES_PER_REASON))?;
     warnings(out, report, view)?;
     counts(out, report)?;
     if report.go && !report.dry_run {
-        next_steps(out, report, view)?;
+        next_steps(out, report, view, moves_all)?;
     }
     if let Some(seconds) = report.downtime_seconds {
         writeln!(out, "{seconds:.1} s from the last disconnection to this answer")?;
@@ -252,7 +258,12 @@ fn counts(out: &mut dyn Write, report: &Cutover) -> io::Result<()> {
     Ok(())
 }
 
-fn next_steps(out: &mut dyn Write, report: &Cutover, view: &View) -> io::Result<()> {
+fn next_steps(
+    out: &mut dyn Write,
+    report: &Cutover,
+    view: &View,
+    moves_all: bool,
+) -> io::Result<()> {
     let Cutover { from, to, partitions, .. } = report;
     let mut steps = Vec::new();
     if report.consumers_only || partitions.iter().any(|it| it.producers > 0) {
@@ -270,10 +281,15 @@ fn next_steps(out: &mut dyn Write, report: &Cutover, view: &View) -> io::Result<
         let moved = Finding::default().remote(&**to).remedy(Remedy::Remove);
         let moved = Vec::from_iter(partitions.iter().map(|it| moved.clone().topic(&*it.topic)));
         for step in group(&moved).iter().flat_map(|it| it.steps(view.scope(), usize::MAX)) {
-            steps.push(format!(
-                "delete georepl's subscriptions in {from}:\n    {}",
-                step.commands[0]
-            ));
+            steps.push(match moves_all {
+                true => {
+                    format!("delete georepl's subscriptions in {from}:\n    {}", step.commands[0])
+                }
+                false => {
+                    "once no other subscription has to move, clean up with georepl remote remove"
+                        .into()
+                }
+            });
         }
     }
     writeln!(out, "next steps:")?;

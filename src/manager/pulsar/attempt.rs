@@ -390,13 +390,14 @@ impl PulsarAttempt<'_> {
         let replication = &self.job.replication;
         let mut outcome = Box::pin(self.outcome(cursor, &mut running)).await;
         let Running { replicator, mut following } = running;
-        let mut is_unfinished = false;
+        let mut unfinished = None;
         if matches!(outcome, Some(Outcome::Drained))
             && let Err(error) = self.finish(cursor, &mut *following).await
         {
             outcome = Some(Outcome::Blocked(error.to_string()));
-            is_unfinished = true;
+            unfinished = Some(error.finding());
         }
+        let is_unfinished = unfinished.is_some();
         following.stop(cursor).await;
         let mut why = replicator.diagnose();
         replicator.shutdown(replication.stop_timeout()).await;
@@ -417,7 +418,10 @@ impl PulsarAttempt<'_> {
         let is_unloaded = matches!(closed, Err(CursorError::Unavailable(_)));
         outcome.take_if(|_| is_unfinished && is_unloaded && self.may_blame_unload());
         let (phase, next) = match (outcome, closed) {
-            (Some(Outcome::Blocked(cause)), _) => (Phase::Failed(Error::other(cause)), STOPPED),
+            (Some(Outcome::Blocked(cause)), _) => (
+                Phase::Failed(unfinished.map_or_else(|| Error::other(cause), Error::found)),
+                STOPPED,
+            ),
             (Some(Outcome::Stopped), Err(error)) => (
                 Phase::Failed(Error::other(format!("cannot store the position: {error}"))),
                 STOPPED,

@@ -116,7 +116,9 @@ impl TopicSource for ClusterSource {
             let notes = Notes::parse(&notes);
             let mark_delete = mark_delete(&ledgers, place);
             let backlog = Some(backlog + evicted.unwrap_or(0));
-            let has_lost_all = progress.loss.is_some_and(|it| it.left.is_none());
+            // A backup to a wrong directory is `remote-behind`, and the right one would get everything twice.
+            let has_lost_all = progress.loss.is_some_and(|it| it.left.is_none())
+                && notes.is_stalled_by("remote-not-writable");
             let refill = has_lost_all.then(|| Remedy::Seek { to: "earliest".into() });
             let mut record = ReplicationRecord {
                 cursor: CursorRecord { name, mark_delete, backlog, error: None },

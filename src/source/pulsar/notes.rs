@@ -16,6 +16,7 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use crate::error::{Error, ErrorKind};
+use crate::finding::Finding;
 use crate::source::{Stop, age, cut, now_ms};
 
 /// Stands for the subscriptions that could not be read, until the next sync.
@@ -200,10 +201,14 @@ impl Notes {
         let problems =
             results.filter_map(|(name, it)| Some((it.is_transient, name, it.problem.as_ref()?)));
         let (is_transient, name, problem) = problems.min()?;
-        Some(Error::new(
+        let error = Error::new(
             ErrorKind::of_failure(is_transient),
             format!("subscription {name}: {problem}"),
-        ))
+        );
+        Some(match self.subscriptions[name].missing {
+            0 => error,
+            _ => error.clone().with_finding(Finding::with_figures("undelivered", error)),
+        })
     }
 
     /// For a replication that no longer syncs subscriptions. Their positions stay for a later one.

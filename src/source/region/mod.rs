@@ -271,8 +271,8 @@ pub(crate) async fn replication(
     if !lookup::has_cursor(ledger, remote) {
         let backlog = Some(ledger.end().since(ledger.start()));
         let cursor = CursorRecord { name, backlog, ..CursorRecord::default() };
-        let remote_address = region.address_of(remote).await;
-        return ReplicationRecord { cursor, remote_address, lacks_position: true, ..none };
+
+        return ReplicationRecord { cursor, lacks_position: true, ..none };
     }
     let (cursor, open) = cursor(ledger, name).await;
     let Some(open) = open else { return ReplicationRecord { cursor, ..none } };

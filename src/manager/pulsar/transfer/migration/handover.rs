@@ -16,6 +16,8 @@ use crate::source::pulsar::{Anchor, ORIGIN};
 pub(crate) struct Handover {
     /// Each with its backlog at the source.
     pub(crate) costs: Vec<(u64, Failover)>,
+    /// Those whose backlog has entries that the remote lacks.
+    pub(crate) undelivered: Vec<String>,
     /// The source's other subscriptions.
     pub(crate) unselected: Vec<String>,
     /// The subscriptions would also deliver messages that are no copies.
@@ -89,6 +91,7 @@ impl HandoverPlan<'_> {
         }
         Ok(Handover {
             costs,
+            undelivered: synced.into_iter().filter(|it| it.1.missing > 0).map(|it| it.0).collect(),
             oldest: starts.iter().map(|it| it.0).min().zip(starts.iter().map(|it| it.1).min()),
             has_other_messages: sync.has_other_messages(),
             is_compacted: positions.has_compactor,
