@@ -117,7 +117,9 @@ fn cut_links_to_the_source_and_the_remote_lose_and_repeat_nothing() {
             );
             proxy["id"].to_string()
         });
-    let _following = route.shell.spawn(&route.line("replicate", &format!("{topic} --follow")));
+    let mut following = route.shell.spawn(&route.line("replicate", &format!("{topic} --follow")));
+    // A cut before the first login would end the command with exit code 3.
+    following.says("replicating from west to east");
     for (round, proxy) in (0..).zip(proxies.iter().cycle().take(3)) {
         route.produce(&topic, 400 * round..400 * round + 200);
         clusters.java(format!("proxy {proxy} cut"));
