@@ -105,6 +105,7 @@ impl Error {
         Self::new(self.kind, format!("{what}: {self}"))
     }
 
+    #[cfg(feature = "pulsar")]
     pub(crate) fn with_cause(self, cause: impl Into<Option<Cause>>) -> Self {
         Self { cause: cause.into(), ..self }
     }
