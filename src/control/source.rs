@@ -6,7 +6,9 @@ use georepl::__private::{check_with_refusals, root};
 use georepl::Error;
 use georepl::admin::{Admin, Cutover, CutoverOptions, PolicyFinding, PolicyOutcome};
 use georepl::manager::NameMap;
-use georepl::replicator::pulsar::__private::{Lockout, lockouts};
+use georepl::replicator::pulsar::__private::{
+    Lockout, check_copied_retention, keeps_subscribed, lockouts,
+};
 use georepl::replicator::pulsar::failover::Subscriptions;
 use georepl::replicator::pulsar::source::Checked;
 use georepl::replicator::pulsar::{Grade, PulsarRemote, PulsarSource};
@@ -86,8 +88,9 @@ pub(super) async fn check(
             findings.extend(Box::pin(target.check_planned(source, topic)).await);
         }
         if policies.policies {
+            let client = pulsar::client(admin, to, names)?;
             for finding in &mut findings {
-                regrade_if_cured(source, &differences, finding).await;
+                regrade_as_planned(source, &client, names, &differences, finding).await;
             }
         }
         for finding in &differences {
@@ -105,33 +108,35 @@ pub(super) async fn check(
     Ok(findings.into_iter().map(row).collect())
 }
 
-/// A migration cures two warnings about the remote as it is now.
-async fn regrade_if_cured(
+/// Grades two warnings by what the remote has after `replicate`.
+async fn regrade_as_planned(
     source: &PulsarSource,
+    remote: &PulsarRemote,
+    names: &NameMap,
     differences: &[PolicyFinding],
     finding: &mut Checked,
 ) {
-    let (Grade::Warning, aspect @ ("retention" | "inactive-topics"), Some(topic)) =
-        (finding.grade, &*finding.aspect, &finding.topic)
-    else {
-        return;
-    };
-    let is_its_retention = |it: &PolicyFinding| {
-        let applies = it.resource == root(topic)
-            || topic.starts_with(&format!("persistent://{}/", it.resource));
-        applies && it.setting == "retention" && it.outcome == PolicyOutcome::Pending
-    };
-    let cure = if aspect == "retention" && differences.iter().any(is_its_retention) {
-        "the remote gets the source's retention"
-    } else if aspect == "inactive-topics"
+    let (Grade::Warning, Some(topic)) = (finding.grade, &finding.topic) else { return };
+    if finding.aspect == "retention" && gets_retention(topic, differences) {
+        *finding = check_copied_retention(source, topic).await;
+    } else if finding.aspect == "inactive-topics"
+        && keeps_subscribed(remote, &names.apply(topic)).await
         && let Ok(Some(clients)) = Subscriptions::of(source, topic).clients().await
         && !clients.subscriptions.is_empty()
     {
-        "with --subscriptions, the remote's topic has a subscription"
-    } else {
-        return;
+        finding.grade = Grade::Ok;
+        finding.detail = "with --subscriptions, the remote's topic has a subscription".into();
+    }
+}
+
+/// Whether a topic's retention differs, and `replicate` copies each level of it.
+fn gets_retention(topic: &str, differences: &[PolicyFinding]) -> bool {
+    let applies = |it: &&PolicyFinding| {
+        it.resource == root(topic) || topic.starts_with(&format!("persistent://{}/", it.resource))
     };
-    (finding.grade, finding.detail) = (Grade::Ok, cure.into());
+    let levels =
+        Vec::from_iter(differences.iter().filter(|it| it.setting == "retention").filter(applies));
+    !levels.is_empty() && levels.iter().all(|it| it.outcome == PolicyOutcome::Pending)
 }
 
 /// A missing grant is a warning, because the replication works without it.

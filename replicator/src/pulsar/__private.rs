@@ -3,7 +3,9 @@
 use georepl_cursor::Place;
 
 pub use super::checks::grants::{Lockout, lockouts};
-pub use super::checks::preflight::remote::check_limits;
+pub use super::checks::preflight::remote::{
+    check_copied_retention, check_limits, keeps_subscribed,
+};
 use super::failover::{Compaction, TopicStart};
 use super::source::Machine;
 use super::{PulsarError, PulsarSource};

@@ -68,6 +68,18 @@ impl<'a> Route<'a> {
 }
 
 #[test]
+fn check_grades_the_retention_that_the_remote_will_get() {
+    let route = Route::with_role(&LTS, Role::TenantAdmin);
+    route.with_backlog("t");
+    route.copy_tenant();
+    for (limit, phrase) in [(0, "has no retention"), (-1, "retains messages")] {
+        let policy = format!(r#"{{"retentionTimeInMinutes":{limit},"retentionSizeInMB":{limit}}}"#);
+        route.set("west", &route.space(), &format!("POST retention {policy}"));
+        route.expect("check --policies --verbose", 0, &format!("the remote {phrase}"));
+    }
+}
+
+#[test]
 fn role_that_the_remote_lacks_is_named_until_it_has_a_grant() {
     let route = Route::with_role(&LTS, Role::TenantAdmin);
     let topic = route.with_backlog("t");

@@ -222,6 +222,19 @@ pub async fn check_limits(remote: &PulsarRemote, topic: &str) -> Vec<Checked> {
     findings
 }
 
+/// Checks the retention that the remote has once it has got the source's.
+pub async fn check_copied_retention(source: &PulsarSource, topic: &str) -> Checked {
+    let retention = source.admin().policies(topic).retention().await;
+    let (grade, detail) = grade(retention, judge::remote_retention);
+    Checked::new(Some(topic), "retention", (grade, format!("with the source's policy, {detail}")))
+}
+
+/// Whether the remote's policy is readable, and lets any subscription keep an inactive topic.
+pub async fn keeps_subscribed(remote: &PulsarRemote, topic: &str) -> bool {
+    let policy = remote.policies(topic).inactivity().await.and_then(Policy::allowed);
+    policy.is_ok_and(|it| it.if_set().is_none_or(|it| !it.when_caught_up))
+}
+
 async fn schema_strategy(policies: EffectivePolicies<'_>) -> Result<Option<String>, AdminError> {
     Ok(policies.schema_strategy().await?.allowed()?.if_set())
 }
