@@ -17,12 +17,13 @@ const RECONNECTION: Duration = Duration::from_secs(2);
 const CLOSING: Duration = Duration::from_secs(10);
 
 /// The partitions that have had an application.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Attendance(BTreeMap<String, Presence>);
 
 /// The open ledger's ID, and the entries since the broker loaded the topic.
 type Load = (u64, u64);
 
+#[derive(Clone)]
 struct Presence {
     clients: Vec<Blocker>,
     load: Load,

@@ -1,389 +1,176 @@
-//! Drives the cut-over of one partition. It moves what remains, and collects the [`Facts`] that
-//! [`decide`](super::verdict::decide) judges.
+//! Chooses the next step for one partition. It does no I/O.
 
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
-
-use georepl_replicator::pulsar::Threat;
-use georepl_replicator::pulsar::failover::{Compaction, SubscriptionSync, Subscriptions};
-use georepl_replicator::pulsar::policies::Policies;
-use georepl_replicator::pulsar::readings::{self, recording, reusing};
-use georepl_replicator::pulsar::source::{AnchorState, Begin, CursorError};
-
-use super::facts::{Anchor, Exclusion, Facts, Pass, RemoteTopic, Replication};
-use super::report::BlockerReason;
-use super::run::{Progress, Run, recorded_flags};
-use super::verdict::Verdict;
-use crate::error::{Error, ErrorKind};
-use crate::manager::Retries;
-use crate::manager::pulsar::{Handover, HandoverPlan, PolicySync};
-use crate::source::RunOptions;
-use crate::source::pulsar::{Notes, describe_gap};
+use super::facts::{Facts, Pass, RemoteTopic};
+use super::mode::{Phase, Request};
+use super::report::BlockerReason::{Differs, ProducerConnected, WouldLose};
+use super::step::{Check, Step};
+use super::verdict::decide;
+use crate::error::Error;
 
 /// How often a handover is repeated after the cut-over itself has changed a topic.
-const CORRECTIONS_MAX: usize = 2;
+const CORRECTIONS_MAX: u32 = 2;
 
-#[derive(Clone)]
-pub(super) struct Partition {
-    pub(super) facts: Facts,
-    pub(super) verdict: Verdict,
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Next {
+    Perform(Step),
+    /// The examination starts again. The driver forgets what it has read of the partition.
+    StartOver,
 }
 
-impl Run<'_> {
-    /// Copies the rest, carries the subscriptions and compares both sides. Cancel-safe.
-    pub(super) async fn examine(&self, topic: String, pass: Pass) -> Partition {
-        use BlockerReason::{Differs, WouldLose};
-        let progress = match self.options.wait {
-            true => self.progress.lock().entry(topic.clone()).or_default().clone(),
-            false => Arc::default(),
-        };
-        let progress = &mut *progress.lock().await;
-        // Traffic between two readings can look like a loss, so such a finding has to appear again from scratch.
-        let mut is_provisional = self.options.wait || pass == Pass::Live;
-        let mut retries = Retries::default();
-        let mut baseline = None;
-        loop {
-            let remote_topic = self.remote.topic_name(&topic);
-            let mut facts =
-                Facts { topic: topic.clone(), remote_topic, pass, baseline, ..Facts::default() };
-            facts.failure = recording(Box::pin(self.collect(&mut facts, progress))).await.err();
-            if self.has_vanished(&facts).await {
-                facts.failure =
-                    facts.failure.map(|error| Error::new(ErrorKind::Unreachable, error));
-            }
-            if let Some(error) = &facts.failure {
-                self.show_problem(Some(error.to_string()));
-            }
-            baseline = facts.baseline.clone().filter(|_| pass == Pass::Last);
-            if retries.follow(facts.failure.as_ref()).await {
-                continue;
-            }
-            let verdict = self.decide(&facts);
-            let mut reasons = verdict.blockers.iter().map(|it| it.reason);
-            let has_loss = reasons
-                .any(|it| matches!(it, WouldLose | Differs) && !self.options.accept.contains(&it));
-            if !has_loss || verdict.is_in_use || !std::mem::take(&mut is_provisional) {
-                return Partition { facts, verdict };
-            }
-            *progress = Progress::default();
+enum Need {
+    Perform,
+    Skip(&'static str),
+    /// The step stays unreached, so GO needs an accepted blocker that explains that.
+    Blocked,
+}
+
+/// `None` once the phase has nothing more to do. It marks the checks that are not needed.
+pub(super) fn next_step(facts: &mut Facts, request: Request<'_>, phase: Phase) -> Option<Next> {
+    for step in Step::through(phase) {
+        if facts.has_reached(step) {
+            continue;
+        }
+        match need(step, facts, request, phase) {
+            Need::Perform => return Some(Next::Perform(step)),
+            Need::Skip(reason) => facts.skip(step, reason),
+            Need::Blocked => {}
         }
     }
-
-    /// Ends the sync of the subscriptions that have moved. A failure is a warning, because the source may be terminated.
-    pub(super) async fn record_go(&self, mut facts: Facts) -> Partition {
-        if let (Some(handover), Some(Ok(last))) = (&facts.handover, facts.rechecks.last()) {
-            let (sync, mut retries) = (self.sync(&facts), Retries::default());
-            while let Err(error) =
-                sync.record_go(&handover.settlement, &last.usage, self.options.consumers_only).await
-            {
-                if let Err(error) = retries.wait_or_fail(error.into()).await {
-                    facts.unrecorded = Some(error);
-                    break;
-                }
-            }
-        }
-        Partition { verdict: self.decide(&facts), facts }
+    if phase <= Phase::LastPass && is_loss_provisional(facts, request) {
+        facts.start_over();
+        facts.is_second_opinion = true;
+        return Some(Next::StartOver);
     }
-
-    /// Whether the examination has failed because the remote has deleted an inactive topic meanwhile.
-    async fn has_vanished(&self, facts: &Facts) -> bool {
-        facts.failure.is_some()
-            && facts.is_copied()
-            && matches!(self.sync(facts).remote_state(None).await, Ok(None))
+    // No further message can follow a termination, so one more examination is final.
+    if has_changed_before_termination(facts) && !facts.follows_termination {
+        facts.start_over();
+        facts.baseline = None;
+        facts.follows_termination = true;
+        return Some(Next::StartOver);
     }
+    None
+}
 
-    /// Checks that the source is still as it was examined. If it `terminates`, it does so before and after that.
-    pub(super) async fn confirm(&self, partition: Partition, terminates: bool) -> Partition {
-        let Some(baseline) = partition.facts.baseline.clone() else { return partition };
-        let mut facts = partition.facts;
-        let mut retries = Retries::default();
-        while let Err(error) = Box::pin(self.recheck(&mut facts, terminates)).await {
-            if !retries.follow(Some(&error)).await {
-                facts.rechecks.push(Err(error));
-                break;
-            }
-        }
-        // No further message can follow, so a second examination is final.
-        if terminates
-            && facts.is_terminated
-            && let Some(Ok(last)) = facts.rechecks.last()
-            && last.state.change_since(&baseline).is_some()
-        {
-            let mut again = self.examine(facts.topic, Pass::Last).await;
-            again.facts.is_terminated = true;
-            again.verdict = self.decide(&again.facts);
-            return Box::pin(self.confirm(again, false)).await;
-        }
-        Partition { verdict: self.decide(&facts), facts }
+/// Discards the readings that must be fresh when a failed step is tried again.
+pub(super) fn on_retry(facts: &mut Facts, step: Step) {
+    match step {
+        _ if step.is_examination() => facts.start_over(),
+        Step::Terminate => facts.before_termination = Check::NotReached,
+        _ => {}
     }
+}
 
-    async fn recheck(&self, facts: &mut Facts, terminates: bool) -> Result<(), Error> {
-        let mut subscriptions =
-            Subscriptions::beside(self.source, &facts.topic, self.remote.name());
-        facts.rechecks.push(Ok(self
-            .survey(&facts.topic, &mut subscriptions, facts.baseline.as_ref())
-            .await?
-            .0));
-        // A transaction that is open at the termination can never end.
-        let blockers = self.decide(facts).blockers;
-        if terminates && blockers.iter().all(|it| self.options.accept.contains(&it.reason)) {
-            Policies::of_source(self.source).note_cut_over(&facts.topic).await?;
-            subscriptions.terminate().await?;
-            facts.is_terminated = true;
-            facts.rechecks.push(Ok(self
-                .survey(&facts.topic, &mut subscriptions, facts.baseline.as_ref())
-                .await?
-                .0));
-        }
-        Ok(())
+pub(super) fn on_failure(facts: &mut Facts, step: Step, error: Error) {
+    match step {
+        _ if step.is_examination() => facts.failure = Some(error),
+        // It is only a warning, because the source may be terminated.
+        Step::Record => facts.record = Check::Done(Err(error)),
+        _ => facts.late_failure = Some(error),
     }
+}
 
-    async fn collect(&self, facts: &mut Facts, progress: &mut Progress) -> Result<(), Error> {
-        match self.source.refuse_scalable(&facts.topic).await {
-            Err(CursorError::Refused(refusal)) => {
-                facts.exclusion = Some(Exclusion::Unsupported(refusal));
-                return Ok(());
-            }
-            checked => checked?,
-        }
-        let mut subscriptions =
-            Subscriptions::beside(self.source, &facts.topic, self.remote.name());
-        let (survey, positions) =
-            self.survey(&facts.topic, &mut subscriptions, facts.baseline.as_ref()).await?;
-        facts.source = survey;
-        // The run returns to waiting.
-        if self.options.wait && self.decide(facts).is_in_use {
-            return Ok(());
-        }
-        // In this order, the anchor's backlog includes each entry of the survey.
-        let anchor = reusing(self.anchor(&facts.topic)).await?;
-        facts.baseline.get_or_insert_with(|| facts.source.state.clone());
-        facts.exclusion = self.exclusion(facts, anchor.as_ref()).await?;
-        if facts.exclusion.is_some() {
-            return Ok(());
-        }
-
-        if let Some(anchor) = &anchor {
-            facts.earlier_selection = RunOptions::of(&anchor.progress).subscriptions;
-        }
-        let sync = progress.sync.get_or_insert_with(|| {
-            self.sync(facts).two_way(self.source, &facts.topic, self.remote.name())
-        });
-        self.survey_remote(facts, sync, positions.as_ref()).await?;
-        if std::mem::replace(&mut progress.remote_start, facts.remote_start) != facts.remote_start
-            && self.options.full
-        {
-            progress.compared = None;
-        }
-        if !self.options.dry_run && self.decide(facts).must_not_move {
-            return Ok(());
-        }
-        if let Some(anchor) = &anchor {
-            self.require_same_options(&facts.topic, anchor)?;
-        }
-
-        let anchor = Box::pin(self.replicate(facts, anchor)).await?;
-        Box::pin(self.hand_over(facts, sync, &mut subscriptions, anchor.as_ref())).await?;
-        for _ in 0..CORRECTIONS_MAX {
-            let has_compacted = self.compact_evenly(facts).await?;
-            if !self.has_dropped_markers(facts, &mut subscriptions).await? && !has_compacted {
-                break;
-            }
-            readings::forget();
-            Box::pin(self.hand_over(facts, sync, &mut subscriptions, anchor.as_ref())).await?;
-        }
-        // Only a replication creates a missing topic.
-        let has_topic = facts.remote != RemoteTopic::Missing || !self.options.dry_run;
-        if (facts.is_copied() || (facts.is_live() && anchor.is_some())) && has_topic {
-            Box::pin(self.compare(facts, &mut progress.compared)).await?;
-            Box::pin(self.compare_table(facts)).await?;
-            self.find_threats(facts).await?;
-            facts.has_equal_settings = Box::pin(self.has_equal_settings(facts)).await;
-        }
-        Ok(())
+/// Repeats the handover if the cut-over has compacted a topic, or has made the broker drop markers.
+pub(super) fn on_correction(facts: &mut Facts, has_changed: bool) {
+    if has_changed {
+        facts.handover = Check::NotReached;
+        facts.corrections += 1;
+    } else {
+        facts.correction = Check::Done(());
     }
+}
 
-    /// Confirms the sync of the partition's own settings that an earlier pass has made.
-    async fn has_equal_settings(&self, facts: &Facts) -> bool {
-        let flags = self.flags_of(&facts.topic);
-        if !(flags.policies && self.options.progress.borrow().ready) {
-            return false;
-        }
-        let remote = self.remote.clone().permissions(flags.permissions);
-        reusing(
-            PolicySync::new(self.admin.source(), remote, false).is_partition_equal(&facts.topic),
-        )
-        .await
+/// Whether a backlog needs both sides compacted up to their ends, and that is possible now.
+pub(super) fn compacts(facts: &Facts, request: Request<'_>) -> bool {
+    let mut settled = facts.settlement().into_iter().flat_map(|it| it.subscriptions.values());
+    settled.any(|it| it.is_compacted_unevenly)
+        && request.mode.writes()
+        && facts.pass == Pass::Last
+        && is_at_rest(facts, request)
+}
+
+fn need(step: Step, facts: &Facts, request: Request<'_>, phase: Phase) -> Need {
+    if !is_possible(step, facts, request) {
+        return Need::Blocked;
     }
-
-    fn sync(&self, facts: &Facts) -> SubscriptionSync {
-        SubscriptionSync::new(self.client, &facts.remote_topic, self.source.name())
-    }
-
-    async fn exclusion(
-        &self,
-        facts: &Facts,
-        anchor: Option<&AnchorState>,
-    ) -> Result<Option<Exclusion>, Error> {
-        if let Some(anchor) = anchor {
-            let earlier = RunOptions::of(&anchor.progress).topic;
-            return Ok(earlier.filter(|name| *name != facts.remote_topic).map(Exclusion::MappedTo));
-        }
-        match Box::pin(self.source.admit(&facts.topic, self.remote.name(), &Begin::Latest)).await {
-            Err(CursorError::Refused(refusal)) => return Ok(Some(Exclusion::Unsupported(refusal))),
-            admitted => admitted?,
-        }
-        if self.has_other_map.load(Ordering::Relaxed) {
-            return Ok(Some(Exclusion::NewUnderOtherMap));
-        }
-        let reverse_anchor = format!("georepl.{}", self.source.name());
-        let clients = self.sync(facts).clients().await?;
-        let is_reversed = clients.others.iter().any(|name| name.ends_with(&reverse_anchor));
-        Ok(is_reversed.then_some(Exclusion::Reversed))
-    }
-
-    fn require_same_options(&self, topic: &str, anchor: &AnchorState) -> Result<(), Error> {
-        self.source.check_sender(&anchor.notes, &anchor.progress)?;
-        let flags = self.flags_of(topic);
-        if flags.or(recorded_flags(anchor)) != flags {
-            return Err(Error::other(
-                "the options of its replication were not readable at the start",
-            ));
-        }
-        Ok(())
-    }
-
-    /// Returns the anchor as it is afterwards.
-    async fn replicate(
-        &self,
-        facts: &mut Facts,
-        anchor: Option<AnchorState>,
-    ) -> Result<Option<AnchorState>, Error> {
-        let (anchor, failure) = match self.options.dry_run {
-            true if facts.is_live() => self.await_progress(facts, anchor).await?,
-            true => (anchor, None),
-            false => self.catch_up(facts, anchor).await?,
-        };
-
-        let summary = anchor.as_ref().map(|anchor| Anchor {
-            place: anchor.place,
-            backlog: anchor.backlog,
-            gap: anchor.gap.map(|gap| *describe_gap(gap).finding),
-            has_filtered: Notes::parse(&anchor.notes).has_filtered,
-            is_running: self.is_running(facts, anchor),
-        });
-        facts.replication = Some(Replication { anchor: summary, failure });
-        if let Some(anchor) = &anchor
-            && (facts.is_copied() || facts.is_live())
-        {
-            let source = (&**self.source, &*facts.topic);
-            match reusing(self.client.require_copies(&facts.remote_topic, source, &anchor.progress))
-                .await
-            {
-                Err(error) if !error.is_transient() => facts.lost_copies = Some(error.to_string()),
-                checked => checked?,
-            }
-        }
-        Ok(anchor)
-    }
-
-    async fn hand_over(
-        &self,
-        facts: &mut Facts,
-        sync: &mut SubscriptionSync,
-        subscriptions: &mut Subscriptions,
-        anchor: Option<&AnchorState>,
-    ) -> Result<(), Error> {
+    let has_received = facts.settlement().is_some_and(|it| it.has_received);
+    Need::Skip(match step {
         // Only a replication creates an unused partition.
-        if anchor.is_none() && subscriptions.clients().await?.is_none() {
-            return Ok(());
+        Step::HandOver if facts.anchor().is_none() && !facts.survey().state.is_used() => {
+            "no client has used the partition"
         }
-        let plan = HandoverPlan {
-            globs: &self.remote.subscriptions,
-            left_out: facts.departures.keys().collect(),
-            anchor,
-            at_source: &facts.source.clients,
-            at_remote: reusing(sync.clients()).await?,
-            is_dry: self.options.dry_run,
-            is_live: facts.is_live(),
-        };
-        let handover = plan.run(sync, subscriptions).await?;
-        facts.is_compacted = handover.is_compacted;
-        facts.handover = Some(handover);
-        Ok(())
-    }
+        Step::Correct if facts.corrections == CORRECTIONS_MAX => "the last handover is final",
+        Step::Correct if !has_received && !compacts(facts, request) => {
+            "the handover has not changed the source"
+        }
+        _ if step.needs_copies() && facts.is_live() && !has_copies(facts, request) => {
+            "the remote has no copies yet"
+        }
+        Step::CompareTable if !facts.is_compacted() => "it is not compacted",
+        Step::CompareTable if !is_at_rest(facts, request) => "its keys still change",
+        Step::CompareSettings
+            if !(facts.carries_policies && request.mode.waits() && phase >= Phase::Ready) =>
+        {
+            "no earlier pass has copied them"
+        }
+        _ if step.phase() == Phase::Terminating && !request.mode.terminates() => {
+            "the source stays open"
+        }
+        Step::Record if facts.handover.done().is_none() => "no subscription has moved",
+        _ => return Need::Perform,
+    })
+}
 
-    /// Compacts both sides up to their ends, if a backlog needs that. Returns whether it has.
-    async fn compact_evenly(&self, facts: &Facts) -> Result<bool, Error> {
-        let Some(Handover { settlement, .. }) = &facts.handover else { return Ok(false) };
-        let is_needed = settlement.subscriptions.values().any(|it| it.is_compacted_unevenly);
-        if !is_needed || self.options.dry_run || facts.is_live() || !self.is_at_rest(facts) {
-            return Ok(false);
+fn is_possible(step: Step, facts: &Facts, request: Request<'_>) -> bool {
+    // An accepted failure of the examination does not excuse a change at the source.
+    let has_ended = match step.is_examination() {
+        true => facts.failure.is_some() || facts.exclusion.is_some(),
+        false => facts.late_failure.is_some() || facts.baseline.is_none(),
+    };
+    let verdict = || decide(facts, request);
+    let follows = |earlier| facts.has_reached(earlier);
+    match step {
+        _ if has_ended => false,
+        Step::Survey | Step::Recheck | Step::CheckBeforeTermination => true,
+        // The run returns to waiting.
+        Step::Admit => !(request.mode.waits() && verdict().is_in_use),
+        Step::SurveyRemote => follows(Step::Admit),
+        Step::Replicate => {
+            follows(Step::SurveyRemote) && !(request.mode.writes() && verdict().must_not_move)
         }
-        let compaction = self.compaction(facts);
-        if settlement.has_uncompacted && !compaction.hasten_source().await? {
-            return Ok(false);
+        Step::HandOver | Step::Correct => follows(Step::Replicate),
+        Step::Compare | Step::CompareTable | Step::FindRisks | Step::CompareSettings => {
+            follows(Step::Replicate) && (facts.is_live() || has_copies(facts, request))
         }
-        compaction.compact_remote().await?;
-        Ok(true)
+        // A transaction that is open at the termination can never end.
+        Step::Terminate => verdict().blockers.iter().all(|it| request.accepts(it.reason)),
+        Step::CheckAfterTermination | Step::Record => follows(Step::Terminate),
     }
+}
 
-    /// A broker acknowledges the markers and aborted messages in a backlog that georepl receives. Returns
-    /// whether a backlog has changed, and makes the new state the one that the next handover must match.
-    async fn has_dropped_markers(
-        &self,
-        facts: &mut Facts,
-        subscriptions: &mut Subscriptions,
-    ) -> Result<bool, Error> {
-        if !facts.handover.as_ref().is_some_and(|it| it.settlement.has_received) {
-            return Ok(false);
-        }
-        let now = self.state(&subscriptions.positions().await?, facts.baseline.as_ref()).backlogs;
-        let Some(baseline) = facts.baseline.as_mut().filter(|it| it.backlogs != now) else {
-            return Ok(false);
-        };
-        baseline.backlogs = now;
-        Ok(true)
-    }
+fn has_copies(facts: &Facts, request: Request<'_>) -> bool {
+    // Only a replication creates a missing topic.
+    let has_topic = facts.remote_survey().topic != RemoteTopic::Missing || request.mode.writes();
+    has_topic && (facts.is_copied() || (facts.is_live() && facts.anchor().is_some()))
+}
 
-    async fn compare_table(&self, facts: &mut Facts) -> Result<(), Error> {
-        if !facts.is_compacted || !self.is_at_rest(facts) {
-            return Ok(());
-        }
-        let compaction = self.compaction(facts);
-        if !self.options.dry_run {
-            compaction.keep_keys().await?;
-        }
-        let _turn = self.comparisons.acquire().await;
-        let backlog = facts.handover.as_ref().and_then(|it| it.settlement.oldest_compacted);
-        facts.compacted_view = compaction.compare(backlog).await?;
-        Ok(())
-    }
+/// Whether the remote has everything, and no producer blocks the switch.
+fn is_at_rest(facts: &Facts, request: Request<'_>) -> bool {
+    let has_no_producer = facts.survey().clients.producers.is_empty();
+    facts.is_copied() && (has_no_producer || request.accepts(ProducerConnected))
+}
 
-    /// Whether the remote has everything, and no producer blocks the switch.
-    fn is_at_rest(&self, facts: &Facts) -> bool {
-        let is_accepted = self.options.accept.contains(&BlockerReason::ProducerConnected);
-        facts.is_copied() && (facts.source.clients.producers.is_empty() || is_accepted)
+/// Traffic between two readings can look like a loss, so such a finding has to appear again from scratch.
+fn is_loss_provisional(facts: &Facts, request: Request<'_>) -> bool {
+    if facts.is_second_opinion || !(facts.is_live() || request.mode.waits()) {
+        return false;
     }
+    let verdict = decide(facts, request);
+    let mut reasons = verdict.blockers.iter().map(|it| it.reason);
+    !verdict.is_in_use
+        && reasons.any(|it| matches!(it, WouldLose | Differs) && !request.accepts(it))
+}
 
-    fn compaction(&self, facts: &Facts) -> Compaction {
-        Compaction::new(self.source, &facts.topic, self.client, &facts.remote_topic)
-    }
-
-    async fn find_threats(&self, facts: &mut Facts) -> Result<(), Error> {
-        let verdict = self.decide(facts);
-        // A subscription that the remote lacks is reported already.
-        let names = match verdict.lacks_subscription {
-            true => Vec::new(),
-            false => verdict.evidence.subscriptions.iter().map(|it| &*it.subscription).collect(),
-        };
-        facts.threats = self.client.threats(&facts.remote_topic, &names).await?;
-        facts.inactive_lifetime =
-            reusing(self.client.inactive_lifetime(&facts.remote_topic)).await?;
-        // The subscriptions have been idle at the remote since the copy began.
-        if facts.threats.contains(&Threat::IdleExpiry) && !self.options.dry_run {
-            self.sync(facts).mark_active().await?;
-        }
-        Ok(())
-    }
+fn has_changed_before_termination(facts: &Facts) -> bool {
+    let states = facts.after_termination.done().zip(facts.baseline.as_ref());
+    states.is_some_and(|(survey, baseline)| survey.state.change_since(baseline).is_some())
 }

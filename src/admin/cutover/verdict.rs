@@ -1,85 +1,67 @@
 //! Turns the facts about a partition into its counts, blockers and warnings. It does no I/O.
 
 use georepl_cursor::Place;
-use georepl_replicator::pulsar::failover::{Compaction, Departure, Failover, Settled};
+use georepl_replicator::pulsar::failover::{Compaction, Failover, Settled};
 use georepl_replicator::pulsar::{PulsarRemote, Threat};
-use wildmatch::WildMatch;
 
-use super::facts::{Exclusion, Facts, RemoteTopic, Replication, Survey};
+use super::facts::{Comparison, Exclusion, Facts, RemoteTopic, Replication, Risks, Survey};
+use super::mode::{Mode, Phase, Request, Scope, selects};
 use super::report::{Blocker, BlockerReason as Reason, PartitionEvidence, SubscriptionEvidence};
+use super::step::Step;
 use crate::error::ErrorKind;
 use crate::finding::{Finding, counted};
 use crate::manager::pulsar::{Handover, Shortfall};
 use crate::source::pulsar::OPEN_GAP;
 
-/// What the operator has asked for.
-#[derive(Clone, Copy)]
-pub(super) struct Request<'a> {
-    pub(super) source: &'a str,
-    pub(super) remote: &'a str,
-    /// The globs of the subscriptions to move.
-    pub(super) selection: &'a [String],
-    /// The operator has given them.
-    pub(super) is_selection_explicit: bool,
-    pub(super) accepted: &'a [Reason],
-    pub(super) is_dry: bool,
-    pub(super) is_full: bool,
-    pub(super) is_consumers_only: bool,
-    pub(super) carries_policies: bool,
-}
-
-impl Request<'_> {
-    /// A clean-up of the source looks like consumption, so only the same kind of move with the
-    /// subscription's exact name carries later acknowledgements.
-    pub(super) fn leaves_alone(self, name: &str, departure: Departure) -> bool {
-        let is_named = self.selection.iter().any(|glob| glob == name);
-        match departure.is_early {
-            true => !(is_named && self.is_consumers_only),
-            false => departure.is_cleared && !departure.was_consumed && !is_named,
-        }
-    }
-}
-
 #[derive(Clone, Default)]
 pub(super) struct Verdict {
     pub(super) evidence: PartitionEvidence,
     pub(super) blockers: Vec<Blocker>,
-    /// The remote gets nothing of the partition.
-    pub(super) is_excluded: bool,
     /// Moving the subscriptions would disturb the remote's own consumers.
     pub(super) must_not_move: bool,
-    /// A dry run has found that the remote lacks a subscription.
-    pub(super) lacks_subscription: bool,
     /// A blocker is due to an application that has not stopped.
     pub(super) is_in_use: bool,
 }
 
-/// The driver also calls it between its steps, to learn whether it may continue.
+/// Judges the checks that are done. [`unreached`] judges the others.
 pub(super) fn decide(facts: &Facts, request: Request<'_>) -> Verdict {
-    let last_entry = facts.source.state.end.and_then(Place::entry_before);
     let evidence = PartitionEvidence {
         topic: facts.topic.clone(),
         remote_topic: facts.remote_topic.clone(),
-        last_entry: last_entry.map(|position| position.to_string()),
-        comparison: facts.comparison.clone(),
-        terminated: facts.is_terminated,
-        producers: facts.source.clients.producers.len(),
-        consumers: facts.source.clients.consumers.len(),
+        comparison: facts.comparison.done().and_then(|it| it.entries.clone()),
+        terminated: facts.termination.done().is_some(),
         ..PartitionEvidence::default()
     };
     let mut judge = Judge { facts, request, verdict: Verdict { evidence, ..Verdict::default() } };
-    judge.source_clients(&facts.source);
+    judge.source();
     judge.exclusion();
-    judge.remote_clients();
-    judge.remote_topic();
-    judge.departures();
-    judge.replication();
-    judge.subscriptions();
-    judge.content();
-    judge.threats();
+    if facts.source.done().is_some() && facts.remote.done().is_some() {
+        judge.remote_clients();
+        judge.remote_topic();
+        judge.departures();
+        judge.replication();
+        judge.subscriptions();
+        judge.table();
+        judge.content();
+        judge.risks();
+    }
     judge.failures();
     judge.rechecks();
     judge.verdict
+}
+
+/// The first check that is due by the end of a phase, was not reached, and has no blocker that explains that.
+pub(super) fn unreached(facts: &Facts, request: Request<'_>, phase: Phase) -> Option<Blocker> {
+    let has_ended_early = facts.failure.is_some() || facts.exclusion.is_some();
+    let lacks_copies =
+        || decide(facts, request).blockers.iter().any(|it| it.reason == Reason::NotCopied);
+    let is_explained = |step: Step| match step.is_examination() {
+        true => has_ended_early || (step.needs_copies() && lacks_copies()),
+        false => facts.late_failure.is_some() || (has_ended_early && facts.baseline.is_none()),
+    };
+    let step = Step::through(phase).find(|it| !facts.has_reached(*it) && !is_explained(*it))?;
+    let detail = format!("cutover has not {}", step.describe());
+    Some(Blocker::new(Reason::Unchecked, Some(&facts.topic), detail))
 }
 
 /// What has to stop at the source before the switch.
@@ -87,7 +69,7 @@ pub(super) fn applications(topic: &str, survey: &Survey, request: Request<'_>) -
     let Survey { clients, pending_acks, .. } = survey;
     let mut found = Vec::new();
     let mut add = |reason, subscription: Option<&String>, variant: &str, detail: &str| {
-        if !request.is_consumers_only
+        if request.scope == Scope::All
             || subscription.is_some_and(|name| selects(request.selection, name))
         {
             found.push(Blocker {
@@ -147,10 +129,20 @@ struct Judge<'a> {
 }
 
 impl Judge<'_> {
+    fn source(&mut self) {
+        let Some(survey) = self.facts.source.done() else { return };
+        let evidence = &mut self.verdict.evidence;
+        evidence.last_entry =
+            survey.state.end.and_then(Place::entry_before).map(|it| it.to_string());
+        evidence.producers = survey.clients.producers.len();
+        evidence.consumers = survey.clients.consumers.len();
+        self.source_clients(survey);
+    }
+
     fn source_clients(&mut self, survey: &Survey) {
         if self.facts.is_live() {
             for (cluster, _) in &survey.clients.inbound {
-                if cluster != self.request.remote && !self.request.is_consumers_only {
+                if cluster != self.request.remote && self.request.scope == Scope::All {
                     self.warn(format!(
                         "the replicator of {cluster} has to stop with the applications"
                     ));
@@ -168,13 +160,12 @@ impl Judge<'_> {
     }
 
     fn await_stop(&mut self, blocker: Blocker) {
-        self.verdict.is_in_use |= !self.request.accepted.contains(&blocker.reason);
+        self.verdict.is_in_use |= !self.request.accepts(blocker.reason);
         self.add(blocker);
     }
 
     fn exclusion(&mut self) {
         let Some(exclusion) = &self.facts.exclusion else { return };
-        self.verdict.is_excluded = true;
         let there = &self.facts.remote_topic;
         match exclusion {
             Exclusion::Unsupported(refusal) => self.block(Reason::UnsupportedTopic, refusal),
@@ -195,16 +186,19 @@ impl Judge<'_> {
     }
 
     fn remote_clients(&mut self) {
-        let Facts { source, remote_clients, earlier_selection, .. } = self.facts;
+        let Some(earlier_selection) = self.facts.earlier_selection.done() else { return };
+        let (source, remote_clients) = (self.facts.survey(), &self.facts.remote_survey().clients);
         let earlier_blockers = self.verdict.blockers.len();
         for name in source.state.subscriptions() {
-            if !selects(self.request.selection, name) || self.facts.departures.contains_key(name) {
+            if !selects(self.request.selection, name)
+                || self.facts.remote_survey().departures.contains_key(name)
+            {
                 continue;
             }
             self.remote_consumers(name, &remote_clients.consumers);
             let was_left_out = !earlier_selection.is_empty() && !selects(earlier_selection, name);
             if was_left_out
-                && (!self.request.is_dry || self.facts.is_live())
+                && self.request.mode != Mode::DryRun
                 && !self.request.is_selection_explicit
                 && remote_clients.subscriptions.contains(name)
             {
@@ -214,8 +208,7 @@ impl Judge<'_> {
             }
         }
         let found = &self.verdict.blockers[earlier_blockers..];
-        self.verdict.must_not_move =
-            found.iter().any(|it| !self.request.accepted.contains(&it.reason));
+        self.verdict.must_not_move = found.iter().any(|it| !self.request.accepts(it.reason));
     }
 
     fn remote_consumers(&mut self, subscription: &str, consumers: &[(String, String)]) {
@@ -232,15 +225,13 @@ impl Judge<'_> {
     }
 
     fn remote_topic(&mut self) {
-        match self.facts.remote {
+        match self.facts.remote_survey().topic {
             RemoteTopic::Terminated => self.block(
                 Reason::Differs,
                 "it is terminated at the remote, so no producer can move there",
             ),
             RemoteTopic::TerminatedLikeSource => self.warn("it is terminated in both clusters"),
-            RemoteTopic::Missing
-                if self.request.is_dry && self.facts.is_copied() && !self.facts.is_live() =>
-            {
+            RemoteTopic::Missing if self.request.mode == Mode::DryRun && self.facts.is_copied() => {
                 self.block(
                     Reason::NotCopied,
                     "the remote lacks the topic; a run without --dry-run creates it again",
@@ -251,9 +242,9 @@ impl Judge<'_> {
     }
 
     fn departures(&mut self) {
-        for (name, departure) in &self.facts.departures {
+        for (name, departure) in &self.facts.remote_survey().departures {
             let is_consumed_there =
-                self.facts.remote_clients.consumers.iter().any(|it| it.0 == *name);
+                self.facts.remote_survey().clients.consumers.iter().any(|it| it.0 == *name);
             let is_selected = selects(self.request.selection, name);
             if is_selected && departure.was_consumed && departure.is_cleared {
                 let detail = "a consumer has used it at the source since its GO; accept this, unless it was never \
@@ -272,7 +263,10 @@ impl Judge<'_> {
     }
 
     fn replication(&mut self) {
-        let Some(Replication { anchor, failure }) = &self.facts.replication else { return };
+        let Some(Replication { anchor, failure, lost_copies }) = self.facts.replication.done()
+        else {
+            return;
+        };
         let Some(anchor) = anchor else {
             let never = Finding::new("failed", "it was never replicated; run replicate first");
             return self.block_for(Reason::NotCopied, failure.as_ref().unwrap_or(&never));
@@ -280,7 +274,7 @@ impl Judge<'_> {
         self.verdict.evidence.replicated = Some(anchor.place.to_string());
         self.verdict.evidence.in_flight = anchor.backlog;
         self.verdict.evidence.replicating = anchor.is_running;
-        if self.request.is_consumers_only && !anchor.is_running {
+        if self.request.scope == Scope::Consumers && !anchor.is_running {
             self.block(
                 Reason::NotCopied,
                 "its consumers would get no new messages; keep replicate --follow running",
@@ -298,7 +292,7 @@ impl Judge<'_> {
             self.block_for(Reason::Gap, gap);
         }
         let may_be_behind = self.facts.is_live()
-            && (self.request.is_dry || self.facts.source.clients.transactions > 0);
+            && (!self.request.mode.writes() || self.facts.survey().clients.transactions > 0);
         if !self.facts.is_copied() && may_be_behind && !anchor.is_running && failure.is_none() {
             self.warn("no replication is running, so cutover has to copy the rest itself");
         }
@@ -309,16 +303,16 @@ impl Judge<'_> {
                 None => self.add(self.blocker(Reason::NotCopied, behind).variant("backlog")),
             }
         }
-        if let Some(loss) = &self.facts.lost_copies {
+        if let Some(loss) = lost_copies {
             self.block(Reason::Differs, loss);
         }
     }
 
     fn subscriptions(&mut self) {
-        if self.facts.is_compacted && !self.request.carries_policies {
+        if self.facts.is_compacted() && !self.facts.carries_policies {
             self.warn(Compaction::NEEDS_THRESHOLD);
         }
-        let Some(handover) = &self.facts.handover else { return };
+        let Some(handover) = self.facts.handover.done() else { return };
         let Handover { costs, unselected, clients, settlement, .. } = handover;
         for (backlog, cost) in costs {
             self.remote_consumers(&cost.subscription, &clients.consumers);
@@ -336,17 +330,20 @@ impl Judge<'_> {
         if settlement.has_lower_ids {
             self.warn(PulsarRemote::LOWER_IDS);
         }
-        if let Some(error) = &self.facts.unrecorded {
+        if let Some(Err(error)) = self.facts.record.done() {
             self.warn(format!("GO is not recorded at the remote, so stop replicate before any clean-up; a move back may repeat messages: {error}"));
         }
-        for name in unselected.iter().filter(|name| !self.facts.departures.contains_key(*name)) {
+        for name in unselected
+            .iter()
+            .filter(|name| !self.facts.remote_survey().departures.contains_key(*name))
+        {
             self.warn(format!("the subscription {name} is not selected"));
         }
         for name in &clients.subscriptions {
             let is_carried = costs.iter().any(|(_, cost)| cost.subscription == *name);
             if !is_carried
                 && !unselected.contains(name)
-                && !self.facts.departures.contains_key(name)
+                && !self.facts.remote_survey().departures.contains_key(name)
             {
                 self.warn(format!(
                     "only the remote has the subscription {name}; delete it there unless it is \
@@ -365,7 +362,7 @@ impl Judge<'_> {
     /// Whether the entries that follow the anchor will reach the remote.
     fn expects_entries_in_flight(&self) -> bool {
         let is_healthy = self.verdict.evidence.replicating && self.facts.is_copied();
-        self.facts.is_live() || (is_healthy && !self.request.is_dry)
+        self.facts.is_live() || (is_healthy && self.request.mode.writes())
     }
 
     fn cost(&mut self, backlog: u64, cost: &Failover, settled: &Settled) {
@@ -389,7 +386,11 @@ impl Judge<'_> {
             }
             Some(Shortfall::Missing(_)) => match &cost.problem {
                 Some(problem)
-                    if self.facts.handover.iter().any(|it| it.undelivered.contains(name)) =>
+                    if self
+                        .facts
+                        .handover
+                        .done()
+                        .is_some_and(|it| it.undelivered.contains(name)) =>
                 {
                     self.add(
                         self.blocker(Reason::WouldLose, problem)
@@ -404,9 +405,8 @@ impl Judge<'_> {
             },
             Some(Shortfall::Unchecked(problem)) => {
                 // A dry run creates no subscription.
-                self.verdict.lacks_subscription |= self.request.is_dry;
                 let reason =
-                    if self.request.is_dry { Reason::NotCopied } else { Reason::Unchecked };
+                    if self.request.mode.writes() { Reason::Unchecked } else { Reason::NotCopied };
                 self.block_subscription(name, reason, problem);
             }
             None => {}
@@ -415,7 +415,7 @@ impl Judge<'_> {
             let mut detail = format!(
                 "the remote would deliver {would_repeat} entries that it may have acknowledged"
             );
-            if self.request.is_dry && !self.facts.is_live() {
+            if self.request.mode == Mode::DryRun {
                 detail += "; a run without --dry-run carries most acknowledgements";
             }
             self.add(
@@ -434,7 +434,7 @@ impl Judge<'_> {
         let Settled { repeated_batches, history, strays, .. } = *settled;
         let mut repeats = Vec::from_iter(settled.exceeded_limit.clone().map(|it| ("limit", it)));
         if repeated_batches > 0 {
-            let remedy = match self.request.is_dry {
+            let remedy = match self.request.mode == Mode::DryRun {
                 true => "a run without --dry-run carries those acknowledgements",
                 false => {
                     "consume those batches at the source, or have \
@@ -455,7 +455,7 @@ impl Judge<'_> {
         // The last pass compacts, and a running consumer leaves the start of a ledger.
         let is_last = !self.facts.is_live();
         let is_at_rest =
-            is_last || self.facts.source.clients.consumers.iter().all(|it| it.0 != name);
+            is_last || self.facts.survey().clients.consumers.iter().all(|it| it.0 != name);
         if settled.is_compacted_unevenly && !is_last {
             self.warn("the switch has to compact it; without a compactionThreshold, compact the source after its producers have stopped");
         } else if settled.is_compacted_unevenly {
@@ -492,8 +492,9 @@ impl Judge<'_> {
         }
     }
 
-    fn content(&mut self) {
-        if let messages @ 1.. = self.facts.compacted_view.keyless
+    fn table(&mut self) {
+        let Some(table) = self.facts.table.done() else { return };
+        if let messages @ 1.. = table.keyless
             && !self.facts.is_live()
         {
             let detail = format!(
@@ -502,11 +503,17 @@ impl Judge<'_> {
             );
             self.add(self.blocker(Reason::Differs, detail).variant("keyless"));
         }
-        if let keys @ 1.. = self.facts.compacted_view.keys {
+        if let keys @ 1.. = table.keys {
             let detail = format!("a table view at the remote would differ in {keys} keys");
             self.add(self.blocker(Reason::Differs, detail).variant("keys"));
         }
-        if let Some(report) = &self.facts.comparison {
+    }
+
+    fn content(&mut self) {
+        let Some(Comparison { entries, differences }) = self.facts.comparison.done() else {
+            return;
+        };
+        if let Some(report) = entries {
             if let faults @ 1.. = report.faults() {
                 let Request { source, remote, .. } = self.request;
                 let first = report.findings.first().map(|it| it.describe(source, remote));
@@ -520,7 +527,7 @@ impl Judge<'_> {
                 self.add(self.blocker(Reason::Trimmed, detail).variant("entries"));
             }
         }
-        for difference in &self.facts.differences {
+        for difference in differences {
             // A comparison also reports the anchor's gap.
             let is_known = |it: &Blocker| {
                 it.detail == *difference || (it.reason == Reason::Gap && difference == OPEN_GAP)
@@ -531,14 +538,15 @@ impl Judge<'_> {
         }
     }
 
-    fn threats(&mut self) {
-        if let Some(seconds) = self.facts.inactive_lifetime {
+    fn risks(&mut self) {
+        let Some(Risks { threats, inactive_lifetime }) = self.facts.risks.done() else { return };
+        if let Some(seconds) = inactive_lifetime {
             self.warn(format!(
                 "the remote deletes it as inactive after {seconds} s without a producer, with its schema \
                  and grants; start its applications in time, or disable deleteWhileInactive there"
             ));
         }
-        for threat in &self.facts.threats {
+        for threat in threats {
             match threat {
                 Threat::Backlog(cause) => self.block(Reason::WouldLose, cause),
                 Threat::UnknownTtl => {
@@ -555,9 +563,8 @@ impl Judge<'_> {
         // These name the cause of a failed run more precisely. Accepting any other must not hide it.
         let causes = [Reason::Gap, Reason::NotCopied, Reason::WouldLose];
         let is_named = self.verdict.blockers.iter().any(|it| causes.contains(&it.reason));
-        match (&self.facts.failure, &self.facts.replication) {
+        match (&self.facts.failure, self.facts.replication.done()) {
             (Some(error), _) if error.kind() == ErrorKind::NotFound => {
-                self.verdict.is_excluded |= self.facts.baseline.is_none();
                 self.block(Reason::NoMatch, error);
             }
             (Some(error), _) => self.block(Reason::Unchecked, error),
@@ -569,21 +576,15 @@ impl Judge<'_> {
     }
 
     fn rechecks(&mut self) {
-        let Some(baseline) = &self.facts.baseline else { return };
-        for recheck in &self.facts.rechecks {
-            match recheck {
-                Ok(survey) => {
-                    self.source_clients(survey);
-                    if let Some(change) = survey.state.change_since(baseline) {
-                        self.await_stop(Blocker::new(
-                            Reason::SourceMoved,
-                            Some(&self.facts.topic),
-                            change,
-                        ));
-                    }
-                }
-                Err(error) => self.block(Reason::Unchecked, error),
+        for survey in self.facts.rechecks() {
+            self.source_clients(survey);
+            let baseline = self.facts.baseline.as_ref();
+            if let Some(change) = baseline.and_then(|it| survey.state.change_since(it)) {
+                self.await_stop(self.blocker(Reason::SourceMoved, change));
             }
+        }
+        if let Some(error) = &self.facts.late_failure {
+            self.block(Reason::Unchecked, error);
         }
     }
 
@@ -616,10 +617,6 @@ impl Judge<'_> {
             self.verdict.evidence.warnings.push(warning);
         }
     }
-}
-
-pub(super) fn selects(globs: &[String], name: &str) -> bool {
-    globs.iter().any(|glob| WildMatch::new(glob).matches(name))
 }
 
 #[cfg(test)]

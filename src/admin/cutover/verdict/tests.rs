@@ -2,7 +2,10 @@ use georepl_replicator::verify::Report;
 use georepl_storage::LedgerId;
 use serde_json::json;
 
-use super::super::facts::{Anchor, Pass, SourceState};
+use super::super::facts::{Anchor, Pass, RemoteSurvey, SourceState};
+use super::super::found::Found;
+use super::super::mode::Stop;
+use super::super::step::Check::{self, Done, NotReached};
 use super::*;
 use crate::error::Error;
 
@@ -21,29 +24,41 @@ fn healthy() -> Facts {
         Anchor { place: place(9), backlog: 0, gap: None, has_filtered: false, is_running: false };
     let cost = json!({"subscription": "app", "would_lose": 0, "would_repeat": 0, "would_skip": 0});
     let costs = vec![(4, serde_json::from_value(cost).unwrap())];
+    let mut facts = Facts::default();
+    Step::through(Phase::Recording).for_each(|step| facts.skip(step, "test"));
     Facts {
         baseline: Some(state),
-        remote: RemoteTopic::Open,
-        replication: Some(Replication { anchor: Some(anchor), failure: None }),
-        handover: Some(Handover { costs, ..Handover::default() }),
-        comparison: Some(Report::default()),
-        rechecks: vec![Ok(source.clone())],
-        source,
-        ..Facts::default()
+        source: Done(source.clone()),
+        earlier_selection: Done(Vec::new()),
+        remote: Done(RemoteSurvey { topic: RemoteTopic::Open, ..RemoteSurvey::default() }),
+        replication: Done(Replication { anchor: Some(anchor), ..Replication::default() }),
+        handover: Done(Handover { costs, ..Handover::default() }),
+        comparison: Done(Comparison { entries: Some(Report::default()), differences: Vec::new() }),
+        table: Done(Default::default()),
+        risks: Done(Risks::default()),
+        recheck: Done(source),
+        ..facts
+    }
+}
+
+impl<T> Check<T> {
+    fn edit(&mut self) -> &mut T {
+        let Done(result) = self else { panic!("it is not done") };
+        result
     }
 }
 
 impl Facts {
     fn run(&mut self) -> &mut Replication {
-        self.replication.as_mut().unwrap()
+        self.replication.edit()
     }
 
-    fn anchor(&mut self) -> &mut Anchor {
+    fn cursor(&mut self) -> &mut Anchor {
         self.run().anchor.as_mut().unwrap()
     }
 
     fn handover(&mut self) -> &mut Handover {
-        self.handover.as_mut().unwrap()
+        self.handover.edit()
     }
 
     fn cost(&mut self) -> &mut Failover {
@@ -55,11 +70,11 @@ impl Facts {
     }
 
     fn report(&mut self) -> &mut Report {
-        self.comparison.as_mut().unwrap()
+        self.comparison.edit().entries.as_mut().unwrap()
     }
 
     fn recheck(&mut self) -> &mut Survey {
-        self.rechecks[0].as_mut().unwrap()
+        self.recheck.edit()
     }
 }
 
@@ -67,19 +82,22 @@ fn client(of: &str) -> (String, String) {
     (of.into(), "c at host".into())
 }
 
-fn verdict(options: fn(&mut Request<'_>), change: fn(&mut Facts)) -> Verdict {
-    let mut request = Request {
+fn request() -> Request<'static> {
+    static ALL: std::sync::LazyLock<[String; 1]> = std::sync::LazyLock::new(|| ["*".into()]);
+    Request {
+        mode: Mode::Switch { stop: Stop::Earlier, terminate: false },
+        scope: Scope::All,
         source: "west",
         remote: "east",
-        selection: &["*".into()],
+        selection: &*ALL,
         is_selection_explicit: false,
         accepted: &[],
-        is_dry: false,
         is_full: false,
-        is_consumers_only: false,
-        carries_policies: false,
-    };
-    let mut facts = healthy();
+    }
+}
+
+fn verdict(options: fn(&mut Request<'_>), change: fn(&mut Facts)) -> Verdict {
+    let (mut request, mut facts) = (request(), healthy());
     options(&mut request);
     change(&mut facts);
     decide(&facts, request)
@@ -96,28 +114,72 @@ fn check(options: fn(&mut Request<'_>), cases: &[Case]) {
 }
 
 #[test]
+fn empty_facts_and_each_unreached_check_are_no_go_whatever_is_accepted() {
+    let is_go = |change: fn(&mut Found)| {
+        let mut found = Found {
+            partitions: vec![healthy()],
+            policies: Done(Vec::new()),
+            grants: Done(()),
+            new_topic: Done(None),
+            release: Done(()),
+            ..Found::default()
+        };
+        change(&mut found);
+        found.is_clear(Request { accepted: Reason::ALL, ..request() }, Phase::Recording)
+    };
+    assert!(is_go(|_| {}));
+    let omissions: &[fn(&mut Found)] = &[
+        |it| *it = Found::default(),
+        |it| it.partitions.clear(),
+        |it| it.partitions.push(Facts::default()),
+        |it| it.policies = NotReached,
+        |it| it.grants = NotReached,
+        |it| it.new_topic = NotReached,
+        |it| it.release = NotReached,
+        |it| it.partitions[0].source = NotReached,
+        |it| it.partitions[0].earlier_selection = NotReached,
+        |it| it.partitions[0].remote = NotReached,
+        |it| it.partitions[0].replication = NotReached,
+        |it| it.partitions[0].handover = NotReached,
+        |it| it.partitions[0].correction = NotReached,
+        |it| it.partitions[0].comparison = NotReached,
+        |it| it.partitions[0].table = NotReached,
+        |it| it.partitions[0].risks = NotReached,
+        |it| it.partitions[0].has_equal_settings = NotReached,
+        |it| it.partitions[0].recheck = NotReached,
+        |it| it.partitions[0].before_termination = NotReached,
+        |it| it.partitions[0].termination = NotReached,
+        |it| it.partitions[0].after_termination = NotReached,
+        |it| it.partitions[0].record = NotReached,
+    ];
+    for (row, omission) in omissions.iter().enumerate() {
+        assert!(!is_go(*omission), "row {row}");
+    }
+}
+
+#[test]
 fn each_fact_has_its_blocker_or_warning() {
     let cases: &[Case] = &[
         (|_| {}, ""),
-        (|it| it.source.clients.producers.push("p".into()), "producer-connected"),
-        (|it| it.source.clients.inbound.push(client("north")), "producer-connected"),
-        (|it| it.source.clients.inbound.push(client("east")), ""),
-        (|it| it.source.clients.consumers.push(client("app")), "consumer-connected"),
-        (|it| it.source.clients.transactions = 1, "open-transaction"),
-        (|it| it.source.pending_acks.push("app".into()), "open-transaction"),
+        (|it| it.source.edit().clients.producers.push("p".into()), "producer-connected"),
+        (|it| it.source.edit().clients.inbound.push(client("north")), "producer-connected"),
+        (|it| it.source.edit().clients.inbound.push(client("east")), ""),
+        (|it| it.source.edit().clients.consumers.push(client("app")), "consumer-connected"),
+        (|it| it.source.edit().clients.transactions = 1, "open-transaction"),
+        (|it| it.source.edit().pending_acks.push("app".into()), "open-transaction"),
         (|it| it.exclusion = Some(Exclusion::Unsupported("x".into())), "unsupported-topic"),
         (|it| it.exclusion = Some(Exclusion::Reversed), "not-copied"),
-        (|it| it.remote_clients.consumers.push(client("app")), "consumer-connected"),
-        (|it| it.remote_clients.consumers.push(client("other")), ""),
-        (|it| it.remote = RemoteTopic::Terminated, "differs"),
-        (|it| it.remote = RemoteTopic::TerminatedLikeSource, "warning"),
+        (|it| it.remote.edit().clients.consumers.push(client("app")), "consumer-connected"),
+        (|it| it.remote.edit().clients.consumers.push(client("other")), ""),
+        (|it| it.remote.edit().topic = RemoteTopic::Terminated, "differs"),
+        (|it| it.remote.edit().topic = RemoteTopic::TerminatedLikeSource, "warning"),
         (|it| it.run().anchor = None, "not-copied"),
         (|it| it.run().failure = Some(Finding::new("test", "schemas")), "not-copied"),
-        (|it| (it.anchor().place, it.anchor().backlog) = (place(8), 1), "not-copied"),
-        (|it| it.anchor().gap = Some(Finding::new("test", "gap")), "gap"),
-        (|it| it.anchor().has_filtered = true, "warning"),
-        (|it| it.lost_copies = Some("deleted".into()), "differs"),
-        (|it| it.is_compacted = true, "warning"),
+        (|it| (it.cursor().place, it.cursor().backlog) = (place(8), 1), "not-copied"),
+        (|it| it.cursor().gap = Some(Finding::new("test", "gap")), "gap"),
+        (|it| it.cursor().has_filtered = true, "warning"),
+        (|it| it.run().lost_copies = Some("deleted".into()), "differs"),
+        (|it| it.handover().is_compacted = true, "warning"),
         (|it| it.cost().would_lose = 1, "would-lose"),
         (|it| it.cost().would_skip = 1, "would-lose"),
         (|it| it.cost().would_repeat = 1, "would-repeat"),
@@ -139,22 +201,22 @@ fn each_fact_has_its_blocker_or_warning() {
         (|it| it.settled().strays = 1, "would-repeat"),
         (|it| it.settled().exceeded_limit = Some("ranges".into()), "would-repeat"),
         (|it| it.handover().settlement.has_lower_ids = true, "warning"),
-        (|it| it.compacted_view.keys = 1, "differs"),
-        (|it| it.compacted_view.keyless = 1, "differs"),
-        (|it| it.inactive_lifetime = Some(60), "warning"),
+        (|it| it.table.edit().keys = 1, "differs"),
+        (|it| it.table.edit().keyless = 1, "differs"),
+        (|it| it.risks.edit().inactive_lifetime = Some(60), "warning"),
         (|it| it.report().missing = 1, "differs"),
         (|it| it.report().trimmed_at_remote = 1, ""),
-        (|it| it.differences.push("partitions".into()), "differs"),
-        (|it| it.threats.push(Threat::Backlog("TTL".into())), "would-lose"),
-        (|it| it.threats.push(Threat::UnknownTtl), "unchecked"),
-        (|it| it.threats.push(Threat::IdleExpiry), "warning"),
+        (|it| it.comparison.edit().differences.push("partitions".into()), "differs"),
+        (|it| it.risks.edit().threats.push(Threat::Backlog("TTL".into())), "would-lose"),
+        (|it| it.risks.edit().threats.push(Threat::UnknownTtl), "unchecked"),
+        (|it| it.risks.edit().threats.push(Threat::IdleExpiry), "warning"),
         (|it| it.failure = Some(Error::other("timeout")), "unchecked"),
         (|it| it.failure = Some(Error::new(ErrorKind::NotFound, "deleted")), "no-match"),
         (|it| it.recheck().state.end = Some(place(10)), "source-moved"),
         (|it| it.recheck().state.end = None, ""),
         (|it| it.recheck().state.backlogs = Some([("app".into(), 3)].into()), "source-moved"),
         (|it| it.recheck().clients.producers.push("p".into()), "producer-connected"),
-        (|it| it.rechecks.push(Err(Error::other("timeout"))), "unchecked"),
+        (|it| it.late_failure = Some(Error::other("timeout")), "unchecked"),
     ];
     check(|_| {}, cases);
 }
@@ -162,7 +224,7 @@ fn each_fact_has_its_blocker_or_warning() {
 #[test]
 fn full_comparison_also_needs_the_history() {
     let cases: &[Case] = &[
-        (|it| it.anchor().has_filtered = true, "differs"),
+        (|it| it.cursor().has_filtered = true, "differs"),
         (|it| it.report().trimmed_at_remote = 1, "trimmed"),
     ];
     check(|request| request.is_full = true, cases);
@@ -171,18 +233,18 @@ fn full_comparison_also_needs_the_history() {
 #[test]
 fn dry_run_reports_what_a_real_one_would_create() {
     let cases: &[Case] = &[
-        (|it| it.remote = RemoteTopic::Missing, "not-copied"),
+        (|it| it.remote.edit().topic = RemoteTopic::Missing, "not-copied"),
         (|it| it.cost().problem = Some("missing".into()), "not-copied"),
     ];
-    check(|request| request.is_dry = true, cases);
+    check(|request| request.mode = Mode::DryRun, cases);
 }
 
 #[test]
 fn accepting_a_gap_covers_the_failure_and_the_difference_that_it_causes() {
     let gap = |facts: &mut Facts| {
-        facts.anchor().gap = Some(Finding::new("test", "gap"));
+        facts.cursor().gap = Some(Finding::new("test", "gap"));
         facts.run().failure = Some(Finding::new("test", "stalled"));
-        facts.differences.push(OPEN_GAP.into());
+        facts.comparison.edit().differences.push(OPEN_GAP.into());
     };
     check(|_| {}, &[(gap, "gap")]);
 }
@@ -190,13 +252,13 @@ fn accepting_a_gap_covers_the_failure_and_the_difference_that_it_causes() {
 #[test]
 fn remotes_own_subscription_moves_only_if_the_operator_says_so() {
     let own = |facts: &mut Facts| {
-        facts.earlier_selection.push("other".into());
-        facts.remote_clients.subscriptions.push("app".into());
+        facts.earlier_selection.edit().push("other".into());
+        facts.remote.edit().clients.subscriptions.push("app".into());
     };
     assert!(verdict(|_| {}, own).must_not_move);
     assert!(!verdict(|request| request.is_selection_explicit = true, own).must_not_move);
     assert!(!verdict(|request| request.accepted = &[Reason::Unchecked], own).must_not_move);
-    assert!(!verdict(|_| {}, |facts| facts.source.clients.transactions = 1).must_not_move);
+    assert!(!verdict(|_| {}, |facts| facts.source.edit().clients.transactions = 1).must_not_move);
 }
 
 #[test]
@@ -208,9 +270,9 @@ fn evidence_has_the_positions_and_the_counts() {
 }
 
 fn with_traffic(facts: &mut Facts) -> &mut Facts {
-    facts.source.clients.producers.push("p".into());
-    facts.source.clients.consumers.push(client("other"));
-    facts.anchor().is_running = true;
+    facts.source.edit().clients.producers.push("p".into());
+    facts.source.edit().clients.consumers.push(client("other"));
+    facts.cursor().is_running = true;
     facts.cost().would_lose = 2;
     facts.settled().in_flight = 2;
     facts
@@ -218,34 +280,37 @@ fn with_traffic(facts: &mut Facts) -> &mut Facts {
 
 fn live(facts: &mut Facts) -> &mut Facts {
     facts.pass = Pass::Live;
-    facts.anchor().place = place(7);
-    facts.anchor().backlog = 2;
+    facts.cursor().place = place(7);
+    facts.cursor().backlog = 2;
     with_traffic(facts)
 }
 
 #[test]
 fn rehearsal_blocks_only_for_what_a_stop_will_not_cure() {
     let cases: &[Case] = &[
-        (|it| live(it).source.clients.transactions = 1, ""),
-        (|it| live(it).anchor().is_running = false, "warning"),
-        (|it| live(it).source.clients.inbound.push(client("north")), "warning"),
+        (|it| live(it).source.edit().clients.transactions = 1, ""),
+        (|it| live(it).cursor().is_running = false, "warning"),
+        (|it| live(it).source.edit().clients.inbound.push(client("north")), "warning"),
         (|it| live(it).cost().would_lose = 3, "would-lose"),
         (|it| live(it).run().failure = Some(Finding::new("test", "paused")), "not-copied"),
-        (|it| live(it).remote_clients.consumers.push(client("app")), "consumer-connected"),
+        (|it| live(it).remote.edit().clients.consumers.push(client("app")), "consumer-connected"),
         (|it| live(it).report().missing = 1, "differs"),
     ];
-    check(|request| request.is_dry = true, cases);
-    check(|_| {}, &[(|it| live(it).source.clients.transactions = 0, "not-copied")]);
+    check(|request| request.mode = Mode::Rehearse, cases);
+    check(|_| {}, &[(|it| live(it).source.edit().clients.transactions = 0, "not-copied")]);
 }
 
 #[test]
 fn consumers_move_first_only_beside_a_healthy_replication() {
     static APP: std::sync::LazyLock<[String; 1]> = std::sync::LazyLock::new(|| ["app".into()]);
     let cases: &[Case] = &[
-        (|it| with_traffic(it).source.clients.transactions = 1, ""),
+        (|it| with_traffic(it).source.edit().clients.transactions = 1, ""),
         (|it| with_traffic(it).cost().would_lose = 3, "would-lose"),
-        (|it| with_traffic(it).anchor().is_running = false, "not-copied would-lose"),
-        (|it| with_traffic(it).source.clients.consumers.push(client("app")), "consumer-connected"),
+        (|it| with_traffic(it).cursor().is_running = false, "not-copied would-lose"),
+        (
+            |it| with_traffic(it).source.edit().clients.consumers.push(client("app")),
+            "consumer-connected",
+        ),
     ];
-    check(|request| (request.is_consumers_only, request.selection) = (true, &*APP), cases);
+    check(|request| (request.scope, request.selection) = (Scope::Consumers, &*APP), cases);
 }

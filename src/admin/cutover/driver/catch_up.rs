@@ -7,8 +7,9 @@ use georepl_replicator::pulsar::source::AnchorState;
 use tokio::time::{Instant, sleep, timeout};
 use wildmatch::WildMatch;
 
-use super::facts::{Facts, RemoteTopic};
-use super::report::CutoverOptions;
+use super::super::facts::{Facts, RemoteTopic};
+use super::super::mode::Scope;
+use super::super::report::CutoverOptions;
 use super::run::{Run, Started, recorded_flags};
 use crate::error::{Cause, Error, ErrorKind};
 use crate::finding::Finding;
@@ -41,12 +42,12 @@ impl Run<'_> {
                 && it.is_recorded
                 && stored.is_settled()
                 && !stored.notes.will_compact
-        }) && facts.remote != RemoteTopic::Missing
+        }) && facts.remote_survey().topic != RemoteTopic::Missing
             && has_flags;
         // A replication that starts in the last pass would read the whole backlog for its sync.
         let keeps_up = facts.is_live()
-            && !self.options.consumers_only
-            && facts.remote != RemoteTopic::TerminatedLikeSource;
+            && self.request.scope == Scope::All
+            && facts.remote_survey().topic != RemoteTopic::TerminatedLikeSource;
         if is_finished && keeps_up && !self.has_started(topic) {
             self.start(facts, anchor.as_ref(), Options::new())?;
         }
@@ -55,10 +56,11 @@ impl Run<'_> {
             .filter(|it| it.owner.is_some() || is_finished || self.has_started(topic))
         {
             let stored = Anchor::stored(it);
-            if facts.source.state.is_replicated(it.place, it.backlog) && !stored.notes.will_compact
+            if facts.survey().state.is_replicated(it.place, it.backlog)
+                && !stored.notes.will_compact
             {
                 // An idle replication does not notice that the remote has deleted an inactive topic.
-                if facts.remote == RemoteTopic::Missing {
+                if facts.remote_survey().topic == RemoteTopic::Missing {
                     self.client
                         .revive(&facts.remote_topic, self.partition_count(topic).await?)
                         .await?;
@@ -118,8 +120,8 @@ impl Run<'_> {
                 return Ok((anchor, stall(facts, &stored)));
             }
             if Some(it.place) != first
-                || facts.source.state.is_replicated(it.place, it.backlog)
-                || facts.source.clients.transactions > 0
+                || facts.survey().state.is_replicated(it.place, it.backlog)
+                || facts.survey().clients.transactions > 0
             {
                 break;
             }
@@ -189,9 +191,11 @@ impl Run<'_> {
         let mut globs = self.remote.subscriptions.clone();
         globs.retain(|glob| {
             let pattern = WildMatch::new(glob);
-            glob == "*" || facts.source.state.subscriptions().any(|name| pattern.matches(name))
+            glob == "*" || facts.survey().state.subscriptions().any(|name| pattern.matches(name))
         });
-        if globs != self.remote.subscriptions && !facts.earlier_selection.is_empty() {
+        if globs != self.remote.subscriptions
+            && facts.earlier_selection.done().is_some_and(|it| !it.is_empty())
+        {
             globs.clear();
         }
         globs

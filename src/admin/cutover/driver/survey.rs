@@ -4,12 +4,25 @@ use georepl_replicator::pulsar::failover::{Positions, SubscriptionSync, Subscrip
 use georepl_replicator::pulsar::policies::{Policies, Resource, TERMINATED};
 use tokio::time::Instant;
 
-use super::facts::{Facts, RemoteTopic, SourceState, Survey};
+use super::super::facts::{Facts, RemoteSurvey, RemoteTopic, SourceState, Survey};
+use super::super::mode::{Scope, selects};
+use super::super::verdict::applications;
 use super::run::Run;
-use super::verdict::{applications, selects};
 use crate::error::Error;
 
 impl Run<'_> {
+    pub(super) async fn survey_now(
+        &self,
+        topic: &str,
+        baseline: Option<&SourceState>,
+    ) -> Result<Survey, Error> {
+        Ok(Box::pin(self.survey(topic, &mut self.subscriptions(topic), baseline)).await?.0)
+    }
+
+    pub(super) fn subscriptions(&self, topic: &str) -> Subscriptions {
+        Subscriptions::beside(self.source, topic, self.remote.name())
+    }
+
     /// The positions are `None` for a partition that no client has used.
     pub(super) async fn survey(
         &self,
@@ -32,9 +45,9 @@ impl Run<'_> {
                 ..survey
             };
         }
-        if self.options.wait {
-            let mut clients = applications(topic, &survey, self.request(topic));
-            clients.retain(|it| !self.options.accept.contains(&it.reason));
+        if self.request.mode.waits() {
+            let mut clients = applications(topic, &survey, self.request);
+            clients.retain(|it| !self.request.accepts(it.reason));
             let load = found.as_ref().map(Positions::load).unwrap_or_default();
             survey.may_reconnect =
                 self.attendance.lock().on_survey(topic, Instant::now(), load, clients);
@@ -47,31 +60,34 @@ impl Run<'_> {
         positions: &Positions,
         baseline: Option<&SourceState>,
     ) -> SourceState {
-        match self.options.consumers_only {
-            true => SourceState::of_consumers(
+        match self.request.scope {
+            Scope::Consumers => SourceState::of_consumers(
                 positions,
                 |name| selects(&self.remote.subscriptions, name),
                 baseline,
             ),
-            false => SourceState::of(positions),
+            Scope::All => SourceState::of(positions),
         }
     }
 
     pub(super) async fn survey_remote(
         &self,
-        facts: &mut Facts,
+        facts: &Facts,
         sync: &mut SubscriptionSync,
         source: Option<&Positions>,
-    ) -> Result<(), Error> {
-        facts.remote_clients = sync.clients().await?;
-        let Some(state) = sync.remote_state(source).await? else { return Ok(()) };
-        facts.remote_start = Some(state.start);
-        facts.remote =
+    ) -> Result<RemoteSurvey, Error> {
+        let clients = sync.clients().await?;
+        let Some(mut state) = sync.remote_state(source).await? else {
+            return Ok(RemoteSurvey {
+                clients,
+                topic: RemoteTopic::Missing,
+                ..RemoteSurvey::default()
+            });
+        };
+        let topic =
             if state.is_terminated { self.termination(facts).await? } else { RemoteTopic::Open };
-        facts.departures = state.departures;
-        let request = self.request(&facts.topic);
-        facts.departures.retain(|name, departure| request.leaves_alone(name, *departure));
-        Ok(())
+        state.departures.retain(|name, departure| self.request.leaves_alone(name, *departure));
+        Ok(RemoteSurvey { clients, topic, start: Some(state.start), departures: state.departures })
     }
 
     async fn termination(&self, facts: &Facts) -> Result<RemoteTopic, Error> {

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
 use georepl_cursor::{Place, Position};
 use georepl_replicator::pulsar::failover::SubscriptionSync;
@@ -10,26 +11,32 @@ use georepl_replicator::pulsar::source::AnchorState;
 use georepl_replicator::pulsar::{PulsarRemote, PulsarSource, partition_of};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 
-use super::attendance::Attendance;
-use super::facts::Facts;
-use super::implied::Flags;
-use super::report::CutoverOptions;
-use super::verdict::{Request, Verdict, decide};
+use super::super::attendance::Attendance;
+use super::super::implied::Flags;
+use super::super::mode::Request;
+use super::super::report::CutoverOptions;
 use crate::admin::Admin;
 use crate::error::Error;
-use crate::manager::{Remote, Replication, Retries};
+use crate::manager::pulsar::PolicySync;
+use crate::manager::{Remote, Replication};
 use crate::source::RunOptions;
 
-pub(super) struct Run<'a> {
+/// Each comparison has its own window of entries in memory.
+const CONCURRENT_COMPARISONS: usize = 4;
+
+pub(crate) struct Run<'a> {
     pub(super) admin: &'a Admin,
     pub(super) source: &'a Arc<PulsarSource>,
     pub(super) client: &'a Arc<PulsarRemote>,
     pub(super) remote: &'a Remote,
     pub(super) options: &'a CutoverOptions,
     pub(super) comparisons: Semaphore,
-    /// The caller has selected subscriptions.
-    pub(super) has_selection: bool,
+    /// Those that the caller has named.
+    pub(super) topics: &'a [String],
+    pub(super) request: Request<'a>,
+    pub(super) start: Instant,
     /// A partition was replicated under another name than this run gives it.
     pub(super) has_other_map: AtomicBool,
     /// By partition.
@@ -38,6 +45,13 @@ pub(super) struct Run<'a> {
     /// The replications that this cut-over has started, by partition.
     pub(super) replications: Mutex<BTreeMap<String, Started>>,
     pub(super) attendance: Mutex<Attendance>,
+    pub(super) policies: Mutex<Option<Carried<'a>>>,
+}
+
+/// The policies of the latest pass.
+pub(super) struct Carried<'a> {
+    pub(super) sync: PolicySync<'a>,
+    pub(super) partitions: Vec<String>,
 }
 
 /// What the earlier passes have read of a partition. Stored entries do not change, so a pass reads only the new ones.
@@ -73,21 +87,62 @@ impl Drop for Started {
     }
 }
 
-impl Run<'_> {
-    /// The flags of the earlier runs. The examination reports an anchor that cannot be read.
-    pub(super) async fn earlier(&self, topic: String) -> Option<Flags> {
-        let mut retries = Retries::default();
-        loop {
-            let anchor = self.anchor(&topic).await;
-            if !retries.follow(anchor.as_ref().err()).await {
-                let anchor = anchor.ok()??;
-                // An interrupted run may have left an anchor without its options.
-                let differs =
-                    RunOptions::of(&anchor.progress).topic? != self.remote.topic_name(&topic);
-                self.has_other_map.fetch_or(differs, Ordering::Relaxed);
-                return Some(recorded_flags(&anchor));
-            }
-        }
+impl<'a> Run<'a> {
+    pub(in super::super) fn new(
+        admin: &'a Admin,
+        remote: &'a Remote,
+        topics: &'a [String],
+        options: &'a CutoverOptions,
+        request: Request<'a>,
+    ) -> Result<Self, Error> {
+        let client = remote.pulsar().filter(|it| it.has_admin());
+        let (source, client) = admin.source().pulsar().zip(client).ok_or_else(|| {
+            Error::invalid("cutover needs two Pulsar clusters, each with admin=URL in its address")
+        })?;
+        Ok(Self {
+            admin,
+            source,
+            client,
+            remote,
+            options,
+            topics,
+            request,
+            comparisons: Semaphore::new(CONCURRENT_COMPARISONS),
+            start: Instant::now(),
+            has_other_map: false.into(),
+            flags: Mutex::default(),
+            progress: Mutex::default(),
+            replications: Mutex::default(),
+            attendance: Mutex::default(),
+            policies: Mutex::default(),
+        })
+    }
+
+    pub(in super::super) fn all_flags(&self) -> Vec<Flags> {
+        self.flags.lock().values().copied().collect()
+    }
+
+    pub(in super::super) fn was_ready(&self) -> bool {
+        self.options.progress.borrow().ready
+    }
+
+    /// `None` unless it has seen an application, and all have left.
+    pub(in super::super) fn downtime(&self) -> Option<Duration> {
+        let attendance = self.attendance.lock();
+        Some(attendance.last_seen().filter(|_| attendance.awaited().is_empty())?.elapsed())
+    }
+
+    pub(super) fn time_left(&self) -> Duration {
+        let timeout = self.options.timeout.filter(|_| self.request.mode.waits());
+        timeout.unwrap_or(Duration::MAX).saturating_sub(self.start.elapsed())
+    }
+
+    /// Returns an admin that reports the step's progress.
+    pub(super) fn show_step(&self, step: &'static str) -> Admin {
+        let progress = self.options.progress.clone();
+        progress.send_modify(|it| (it.step, it.done) = (step, 0));
+        let report = move |done, of| progress.send_modify(|it| (it.done, it.of) = (done, of));
+        self.admin.clone().on_progress(report)
     }
 
     pub(super) fn show_problem(&self, problem: Option<String>) {
@@ -96,24 +151,6 @@ impl Run<'_> {
 
     pub(super) fn flags_of(&self, topic: &str) -> Flags {
         self.flags.lock().get(topic).copied().unwrap_or_default()
-    }
-
-    pub(super) fn decide(&self, facts: &Facts) -> Verdict {
-        decide(facts, self.request(&facts.topic))
-    }
-
-    pub(super) fn request(&self, topic: &str) -> Request<'_> {
-        Request {
-            source: self.source.name(),
-            remote: self.remote.name(),
-            selection: &self.remote.subscriptions,
-            is_selection_explicit: self.has_selection,
-            accepted: &self.options.accept,
-            is_dry: self.options.dry_run,
-            is_full: self.options.full,
-            carries_policies: self.flags_of(topic).policies,
-            is_consumers_only: self.options.consumers_only,
-        }
     }
 
     pub(super) async fn anchor(&self, topic: &str) -> Result<Option<AnchorState>, Error> {

@@ -11,7 +11,8 @@ use georepl_replicator::pulsar::{PulsarRemote, partition_of};
 use georepl_replicator::verify::{Copied, CopyReader, Digest, Item, Report, Scan, VerifyError};
 use parking_lot::Mutex;
 
-use super::facts::Facts;
+use super::super::facts::{Comparison, Facts};
+use super::super::mode::Scope;
 use super::run::{Compared, Places, Run};
 use crate::error::Error;
 use crate::source::pulsar::ORIGIN;
@@ -68,30 +69,31 @@ impl Run<'_> {
     /// Compares the partition counts, the schemas, and the entries from the oldest backlog on.
     pub(super) async fn compare(
         &self,
-        facts: &mut Facts,
+        facts: &Facts,
         compared: &mut Option<Compared>,
-    ) -> Result<(), Error> {
+    ) -> Result<Comparison, Error> {
         let topic = &*facts.topic;
         let count = self.partition_count(topic).await?;
         // The replication of a new partition may not have raised it yet.
-        if count > 0 && !self.options.dry_run {
+        if count > 0 && self.request.mode.writes() {
             let root = partition_of(topic).map_or(topic, |it| it.0);
             self.client.grow_topic(&self.remote.topic_name(root), count).await?;
         }
-        let handover = facts.handover.as_ref();
-        let start = if self.options.full {
+        let handover = facts.handover.done();
+        let start = if self.request.is_full {
             Some((ORIGIN, ORIGIN))
         } else {
             handover.and_then(|it| it.oldest)
         };
         let Some(start) = start else {
-            facts.differences = self.client.differences(&facts.remote_topic, count).await?;
-            return Ok(());
+            let differences = self.client.differences(&facts.remote_topic, count).await?;
+            return Ok(Comparison { entries: None, differences });
         };
         let copies_end = handover.and_then(|it| it.settlement.copies_end);
         let report = match compared.clone().filter(|part| part.contains(start)) {
             Some(part)
-                if facts.source.state.end <= Some(part.end.0) && copies_end == Some(part.end.1) =>
+                if facts.survey().state.end <= Some(part.end.0)
+                    && copies_end == Some(part.end.1) =>
             {
                 let mut report = Report::default();
                 report.matched = part.matched;
@@ -106,9 +108,7 @@ impl Run<'_> {
                 report
             }
         };
-        facts.differences = report.problems.clone();
-        facts.comparison = Some(report);
-        Ok(())
+        Ok(Comparison { differences: report.problems.clone(), entries: Some(report) })
     }
 
     /// Any doubt about a part leads to a whole comparison, because copies of a restore or a seek may be elsewhere.
@@ -121,11 +121,11 @@ impl Run<'_> {
         let (topic, remote) = (&*facts.topic, self.remote.name());
         let mut on_entry = || self.options.progress.send_modify(|it| it.compared += 1);
         let is_growing = facts.is_live()
-            || self.options.consumers_only
-            || !facts.source.clients.producers.is_empty();
-        let backlog = (!self.options.full).then(|| Compared::empty(start));
+            || self.request.scope == Scope::Consumers
+            || !facts.survey().clients.producers.is_empty();
+        let backlog = (!self.request.is_full).then(|| Compared::empty(start));
         for part in earlier.into_iter().chain(backlog) {
-            let _turn = match facts.source.state.end.is_some_and(|end| part.is_near(end)) {
+            let _turn = match facts.survey().state.end.is_some_and(|end| part.is_near(end)) {
                 true => None,
                 false => Some(self.comparisons.acquire().await),
             };

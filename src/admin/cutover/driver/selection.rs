@@ -1,0 +1,59 @@
+//! Lists the partitions, and learns the options of their earlier runs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
+
+use futures::FutureExt;
+use georepl_replicator::pulsar::__private::require_termination;
+
+use super::super::implied::{Flags, implied};
+use super::run::{Run, recorded_flags};
+use crate::error::{Error, ErrorKind};
+use crate::manager::Retries;
+use crate::source::RunOptions;
+
+impl Run<'_> {
+    pub(super) async fn list(&self) -> Result<BTreeSet<String>, Error> {
+        match self.admin.selection(self.topics).await? {
+            names if names.is_empty() => {
+                Err(Error::new(ErrorKind::NotFound, "the source has no topic"))
+            }
+            names => Ok(names.into_iter().collect()),
+        }
+    }
+
+    pub(super) async fn select(&self) -> Result<BTreeSet<String>, Error> {
+        self.options.progress.send_modify(|it| it.step = "listing the topics");
+        let names = self.list().await?;
+        if self.flags.lock().keys().eq(&names) {
+            return Ok(names);
+        }
+        let unreachable = |it| Error::other(format!("remote cluster: {it}"));
+        self.client.log_in().await.map_err(unreachable)?;
+        if self.request.mode.terminates() {
+            require_termination(self.source).await?;
+        }
+        let all = Vec::from_iter(names.iter().cloned());
+        let admin = self.show_step("reading the anchors");
+        let earlier = admin.for_topics(&all, |it| self.earlier(it).boxed()).await?;
+        let given = Flags { policies: self.remote.policies, permissions: self.remote.permissions };
+        *self.flags.lock() = implied(&BTreeMap::from_iter(all.into_iter().zip(earlier)), given);
+        Ok(names)
+    }
+
+    /// The flags of the earlier runs. The examination reports an anchor that cannot be read.
+    async fn earlier(&self, topic: String) -> Option<Flags> {
+        let mut retries = Retries::default();
+        loop {
+            let anchor = self.anchor(&topic).await;
+            if !retries.follow(anchor.as_ref().err()).await {
+                let anchor = anchor.ok()??;
+                // An interrupted run may have left an anchor without its options.
+                let differs =
+                    RunOptions::of(&anchor.progress).topic? != self.remote.topic_name(&topic);
+                self.has_other_map.fetch_or(differs, Ordering::Relaxed);
+                return Some(recorded_flags(&anchor));
+            }
+        }
+    }
+}
