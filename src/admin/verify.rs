@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use super::Admin;
 use crate::error::{Error, ErrorKind};
 use crate::manager::Retries;
-use crate::source::{Depth, Link, RunOptions, TopicRecord};
+use crate::source::{Depth, Link, Replicated, RunOptions, TopicRecord};
 
 impl Admin {
     /// Compares a topic, by content, with what the cluster `remote` has received of it. That
@@ -30,7 +30,7 @@ impl Admin {
         reader: &'a dyn CopyReader,
         on_entry: impl FnMut() + Send + 'a,
     ) -> BoxFuture<'a, Result<Report, Error>> {
-        self.verify_boxed(topic, remote, reader, Box::new(on_entry))
+        self.verify_boxed(topic, remote, reader, None, Box::new(on_entry))
     }
 
     /// If `remote` is a spare that this region has restored: the topics with entries that it has never got.
@@ -60,11 +60,13 @@ impl Admin {
         .boxed()
     }
 
-    fn verify_boxed<'a>(
+    /// The first attempt uses the `known` state of the cursor.
+    pub(super) fn verify_boxed<'a>(
         &'a self,
         topic: &'a str,
         remote: &'a str,
         reader: &'a dyn CopyReader,
+        mut known: Option<Replicated>,
         mut on_entry: Box<dyn FnMut() + Send + 'a>,
     ) -> BoxFuture<'a, Result<Report, Error>> {
         async move {
@@ -72,8 +74,9 @@ impl Admin {
             let mut retries = Retries::default();
             loop {
                 let result = async {
-                    let report =
-                        self.compare((topic, remote), (reader, &[]), None, &mut on_entry).await?;
+                    let report = self
+                        .compare((topic, remote), (reader, &[]), None, known.take(), &mut on_entry)
+                        .await?;
                     if report.missing + report.trimmed_at_remote == 0
                         || !self.manager.has_pulsar_source()
                     {
@@ -84,7 +87,7 @@ impl Admin {
                         [] => Ok(report),
                         old => {
                             let mut next = self
-                                .compare((topic, remote), (reader, old), None, &mut || {})
+                                .compare((topic, remote), (reader, old), None, None, &mut || {})
                                 .await?;
                             let absent = |it: &Report| it.missing + it.trimmed_at_remote;
                             next.matched += absent(&report).saturating_sub(absent(&next));
@@ -107,13 +110,17 @@ impl Admin {
         (topic, remote): Link<'a>,
         (reader, unplaced): (&'a dyn CopyReader, &'a [Digest]),
         from: Option<georepl_cursor::Place>,
+        known: Option<Replicated>,
         on_entry: &'a mut (dyn FnMut() + Send),
     ) -> BoxFuture<'a, Result<Report, Error>> {
         async move {
             let source = Source { cluster: self.manager.name().clone(), topic: topic.into() };
             // In this order, the remote's scan includes every acknowledged entry, and the source's
             // scan includes the original of every copy.
-            let mut state = self.source().replicated((topic, remote)).await?;
+            let mut state = match known {
+                Some(state) => state,
+                None => self.source().replicated((topic, remote)).await?,
+            };
             // Without the cursor, only the remote shows that it is meant to get other clusters' entries.
             let lacks_cursor = state.mark_delete.is_none() && self.source().region().is_some();
             if RunOptions::of(&state.progress).forwards

@@ -1,14 +1,17 @@
 //! What only georepl's own crates and tests use. It can change in any release.
 
-use georepl_cursor::Place;
+use georepl_cursor::{Place, Progress};
 
 pub use super::checks::grants::{Lockout, lockouts};
 pub use super::checks::preflight::remote::{
     check_copied_retention, check_limits, keeps_subscribed,
 };
-use super::failover::{Compaction, TopicStart};
-use super::source::Machine;
-use super::{PulsarError, PulsarSource};
+pub use super::client::admin::{Reading, Readings};
+pub use super::failover::sync::{CutoverSync, Purpose, Round};
+use super::failover::{Clients, Compaction, Positions, Subscriptions, TopicStart};
+use super::policies::Policies;
+use super::source::{CursorError, Machine, TopicState};
+use super::{PulsarError, PulsarRemote, PulsarSource, Threat};
 
 /// Gives the model check the machine's private input.
 pub fn broker_has_discarded<E>(machine: &mut Machine<E>, end: Place) {
@@ -33,4 +36,62 @@ pub const fn has_creation_time(topic: &TopicStart) -> bool {
 /// Call it after the remote's topic was compacted and rolled over.
 pub async fn has_moved_cursors(compaction: &Compaction) -> Result<bool, PulsarError> {
     compaction.has_moved_cursors().await
+}
+
+/// The steps that can use a reading.
+impl Reading {
+    /// As [`PulsarSource::inspect`].
+    pub async fn inspect(
+        &self,
+        source: &PulsarSource,
+        topic: &str,
+    ) -> Result<TopicState, CursorError> {
+        source.inspect_in(topic, self).await
+    }
+
+    /// As [`Subscriptions::clients`].
+    pub async fn clients(&self, of: &mut Subscriptions) -> Result<Option<Clients>, PulsarError> {
+        of.clients_in(self).await
+    }
+
+    /// As [`Subscriptions::positions`].
+    pub async fn positions(&self, of: &mut Subscriptions) -> Result<Positions, PulsarError> {
+        of.positions_in(self).await
+    }
+
+    /// As [`PulsarRemote::require_copies`].
+    pub async fn require_copies(
+        &self,
+        remote: &PulsarRemote,
+        topic: &str,
+        source: &PulsarSource,
+        source_topic: &str,
+        progress: &Progress,
+    ) -> Result<(), PulsarError> {
+        remote.require_copies_in(topic, source, source_topic, progress, Some(self)).await
+    }
+
+    /// As [`PulsarRemote::threats`]. It always renews the stats.
+    pub async fn threats(
+        &self,
+        remote: &PulsarRemote,
+        topic: &str,
+        subscriptions: &[&str],
+    ) -> Result<Vec<Threat>, PulsarError> {
+        remote.threats_in(topic, subscriptions, self).await
+    }
+
+    /// As [`PulsarRemote::inactive_lifetime`].
+    pub async fn inactive_lifetime(
+        &self,
+        remote: &PulsarRemote,
+        topic: &str,
+    ) -> Result<Option<u64>, PulsarError> {
+        remote.inactive_lifetime_in(topic, self).await
+    }
+
+    /// They take a partition's own settings from this reading, so they are only fit for a comparison.
+    pub fn policies(&self, policies: Policies) -> Policies {
+        policies.using(self)
+    }
 }

@@ -10,8 +10,8 @@ use std::time::SystemTime;
 use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt, stream};
 use georepl_cursor::{Loss, Place, Position, Progress, StartAt};
+use georepl_replicator::pulsar::__private::Reading;
 use georepl_replicator::pulsar::failover::{Failover, Subscriptions, Synced};
-use georepl_replicator::pulsar::readings::reusing;
 use georepl_replicator::pulsar::source::{
     AnchorState, CursorError, CursorOptions, GapKind, Ledgers, TopicState, gaps_found,
 };
@@ -340,50 +340,60 @@ impl TopicSource for ClusterSource {
     }
 
     async fn replicated(&self, (topic, remote): Link<'_>) -> Result<Replicated, Error> {
-        self.0.refuse_scalable(topic).await?;
-        let TopicState { ledgers, mut anchors, .. } = reusing(self.0.inspect(topic)).await?;
-        let anchor = anchors.remove(remote);
-        let place = anchor.as_ref().map_or_else(|| ledgers.start(), |anchor| anchor.place);
-        let notes = anchor.as_ref().map(|anchor| Notes::parse(&anchor.notes)).unwrap_or_default();
-        let selected = notes.subscriptions;
-        let mut subscriptions = match selected.is_empty() {
-            true => BTreeMap::new().into(),
-            false => reusing(Subscriptions::of(&self.0, topic).positions()).await?,
-        };
-        subscriptions.restrict(|name| selected.contains_key(name), place);
-        subscriptions.skipped = notes.unsent;
-        let found = Replicated {
-            ledgers: ledgers.clone(),
-            may_be_deleted: anchor.is_some() && selected.is_empty(),
-            subscriptions: Some(subscriptions),
-            ..<_>::default()
-        };
-        let Some(anchor) = anchor else { return Ok(found) };
-        let history = is_in_history(&ledgers, &anchor)
-            .then(|| "the compacted history is not replicated yet".into());
-        let AnchorState { progress, gap, .. } = anchor;
-        // Only the sync compares the compacted history, and the entries that were not forwarded.
-        let has_filtered = notes.has_filtered;
-        let needs_sync =
-            |it: &Synced| has_filtered || it.through.is_some_and(|it| it < ledgers.start());
-        let was_reset = |(name, it): &(&String, &Synced)| {
-            let now = found.subscriptions.as_ref().and_then(|all| all.mark_deletes.get(*name));
-            has_filtered && now.is_some_and(|now| Some(*now) < it.through)
-        };
-        let reset = Vec::from_iter(selected.iter().filter(was_reset).map(|(name, _)| {
-            format!("subscription {name} was reset, and may need filtered entries; replicate again")
-        }));
-        let lacking = selected.into_iter().filter(|(_, it)| it.missing > 0 && needs_sync(it));
-        let lacking =
-            lacking.filter_map(|(name, it)| Some(format!("subscription {name}: {}", it.problem?)));
-        let gap = gap.map(|_| OPEN_GAP.to_owned());
-        let problems = gap.into_iter().chain(history).chain(reset).chain(lacking).collect();
-        Ok(Replicated { mark_delete: mark_delete(&ledgers, place), progress, problems, ..found })
+        replicated(&self.0, topic, remote, &Reading::default()).await
     }
 
     async fn originals(&self, topic: &str) -> Result<(Scan<Stored>, Option<Position>), Error> {
         Ok(self.0.scan(topic).await?)
     }
+}
+
+/// What `verify` needs to know of an anchor.
+pub(crate) async fn replicated(
+    source: &PulsarSource,
+    topic: &str,
+    remote: &str,
+    reading: &Reading,
+) -> Result<Replicated, Error> {
+    source.refuse_scalable(topic).await?;
+    let TopicState { ledgers, mut anchors, .. } = reading.inspect(source, topic).await?;
+    let anchor = anchors.remove(remote);
+    let place = anchor.as_ref().map_or_else(|| ledgers.start(), |anchor| anchor.place);
+    let notes = anchor.as_ref().map(|anchor| Notes::parse(&anchor.notes)).unwrap_or_default();
+    let selected = notes.subscriptions;
+    let mut subscriptions = match selected.is_empty() {
+        true => BTreeMap::new().into(),
+        false => reading.positions(&mut Subscriptions::of(source, topic)).await?,
+    };
+    subscriptions.restrict(|name| selected.contains_key(name), place);
+    subscriptions.skipped = notes.unsent;
+    let found = Replicated {
+        ledgers: ledgers.clone(),
+        may_be_deleted: anchor.is_some() && selected.is_empty(),
+        subscriptions: Some(subscriptions),
+        ..<_>::default()
+    };
+    let Some(anchor) = anchor else { return Ok(found) };
+    let history = is_in_history(&ledgers, &anchor)
+        .then(|| "the compacted history is not replicated yet".into());
+    let AnchorState { progress, gap, .. } = anchor;
+    // Only the sync compares the compacted history, and the entries that were not forwarded.
+    let has_filtered = notes.has_filtered;
+    let needs_sync =
+        |it: &Synced| has_filtered || it.through.is_some_and(|it| it < ledgers.start());
+    let was_reset = |(name, it): &(&String, &Synced)| {
+        let now = found.subscriptions.as_ref().and_then(|all| all.mark_deletes.get(*name));
+        has_filtered && now.is_some_and(|now| Some(*now) < it.through)
+    };
+    let reset = Vec::from_iter(selected.iter().filter(was_reset).map(|(name, _)| {
+        format!("subscription {name} was reset, and may need filtered entries; replicate again")
+    }));
+    let lacking = selected.into_iter().filter(|(_, it)| it.missing > 0 && needs_sync(it));
+    let lacking =
+        lacking.filter_map(|(name, it)| Some(format!("subscription {name}: {}", it.problem?)));
+    let gap = gap.map(|_| OPEN_GAP.to_owned());
+    let problems = gap.into_iter().chain(history).chain(reset).chain(lacking).collect();
+    Ok(Replicated { mark_delete: mark_delete(&ledgers, place), progress, problems, ..found })
 }
 
 /// The topics and partitions that match any of the patterns, sorted. It lists only the tenants and

@@ -6,7 +6,7 @@ use georepl_cursor::Place;
 use crate::message::{Frame, unix_time_ms};
 use crate::partition::partition_of;
 use crate::pulsar::client::admin::{
-    Policy, Quota, Quotas, Retention, SubscriptionStats, TopicStats,
+    Policy, Quota, Quotas, Reading, Retention, SubscriptionStats, TopicStats,
 };
 use crate::pulsar::{PulsarError, PulsarRemote};
 use crate::verify::{Item, Provenance, VerifyError};
@@ -117,7 +117,15 @@ impl PulsarRemote {
     /// and subscriptions. A partition without subscriptions loses nothing by that.
     #[doc(hidden)]
     pub async fn inactive_lifetime(&self, topic: &str) -> Result<Option<u64>, PulsarError> {
-        let admin = self.cluster.limited_admin();
+        self.inactive_lifetime_in(topic, &Reading::default()).await
+    }
+
+    pub(crate) async fn inactive_lifetime_in(
+        &self,
+        topic: &str,
+        reading: &Reading,
+    ) -> Result<Option<u64>, PulsarError> {
+        let admin = self.cluster.limited_admin().using(reading);
         let policies = admin.policies(topic);
         let policy = policies.inactivity().await?.if_set().filter(|policy| policy.deletes);
         let Some(policy) = policy.filter(|it| it.when_caught_up || partition_of(topic).is_none())
@@ -152,6 +160,15 @@ impl PulsarRemote {
         topic: &str,
         subscriptions: &[&str],
     ) -> Result<Vec<Threat>, PulsarError> {
+        self.threats_in(topic, subscriptions, &Reading::default()).await
+    }
+
+    pub(crate) async fn threats_in(
+        &self,
+        topic: &str,
+        subscriptions: &[&str],
+        reading: &Reading,
+    ) -> Result<Vec<Threat>, PulsarError> {
         if !self.has_admin() {
             return Ok(vec![Threat::Unretained(
                 "without admin=URL in the remote's address, georepl cannot see whether a retention \
@@ -162,7 +179,7 @@ impl PulsarRemote {
             return Ok(vec![Threat::Backlog(cause)]);
         }
         let admin = self.cluster.limited_admin();
-        let stats = admin.backlog_stats(topic).await?;
+        let stats = admin.using(reading).backlog_stats(topic).await?;
         if let Some(name) = subscriptions.iter().find(|it| !stats.subscriptions.contains_key(**it))
         {
             return Ok(vec![Threat::Backlog(format!(

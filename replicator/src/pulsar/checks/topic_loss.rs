@@ -21,7 +21,7 @@ use crate::producer::{
     OpenedSession, Opening, Prepared, RemoteProducer, RemoteSession, SessionEvents,
 };
 use crate::pulsar::client::admin::{
-    AdminError, Inactivity, Policy, Retention, TopicStats, found, permitted,
+    Admin, AdminError, Inactivity, Policy, Reading, Retention, TopicStats, found, permitted,
 };
 use crate::pulsar::client::cluster::{Cluster, partitions};
 use crate::pulsar::remote::progress::behind_topics;
@@ -101,6 +101,7 @@ struct Guard {
 /// Looks for the loss of one remote topic.
 struct Check<'a> {
     cluster: &'a Cluster,
+    admin: Admin<'a>,
     origin: Origin<'a>,
     topic: &'a str,
 }
@@ -141,9 +142,21 @@ impl PulsarRemote {
         source: (&PulsarSource, &str),
         progress: &Progress,
     ) -> Result<(), PulsarError> {
+        self.require_copies_in(topic, source.0, source.1, progress, None).await
+    }
+
+    pub(crate) async fn require_copies_in(
+        &self,
+        topic: &str,
+        source: &PulsarSource,
+        source_topic: &str,
+        progress: &Progress,
+        reading: Option<&Reading>,
+    ) -> Result<(), PulsarError> {
         let (known, last) = Known::of(progress, progress.incarnation);
-        let origin = Origin::Pulsar(source.0, source.1);
-        let check = Check { cluster: &self.cluster, origin, topic };
+        let origin = Origin::Pulsar(source, source_topic);
+        let admin = self.cluster.limited_admin().using(reading);
+        let check = Check { admin, cluster: &self.cluster, origin, topic };
         match self.has_admin() && Box::pin(check.run(progress, known, last)).await?.is_some() {
             true => Err(PulsarError::Unfit(describe_loss(topic))),
             false => Ok(()),
@@ -178,7 +191,8 @@ impl PulsarRemote {
         let (last, known): (String, Known) = serde_json::from_str(seed).map_err(|_| invalid())?;
         let last: Position = last.parse().map_err(|_| invalid())?;
         let origin = Origin::Pulsar(source.0, source.1);
-        let check = Check { cluster: &self.cluster, origin, topic };
+        let check =
+            Check { admin: self.cluster.limited_admin(), cluster: &self.cluster, origin, topic };
         let is_passed = place >= Place::after(last) && self.has_admin();
         match is_passed && Box::pin(check.lost(known, Some(last))).await?.is_some() {
             true => Err(PulsarError::Unfit(describe_loss(topic))),
@@ -199,7 +213,7 @@ impl PulsarRemote {
             Err(error) => return Ok(error.is(ServerError::TopicNotFound)),
         }
         let found = match self.has_admin() {
-            true => permitted(current(&self.cluster, topic).await)?.flatten(),
+            true => permitted(current(self.cluster.limited_admin(), topic).await)?.flatten(),
             false => None,
         };
         Ok(found.is_none_or(|it| !(1..=unix_ms).contains(&it.created_ms)))
@@ -210,7 +224,9 @@ impl PulsarRemote {
     /// A topic's creation time in Unix milliseconds or 0, and its subscriptions that have a consumer.
     #[doc(hidden)]
     pub async fn usage(&self, topic: &str) -> Result<(u64, Vec<String>), PulsarError> {
-        let Some(Current { stats, created_ms }) = current(&self.cluster, topic).await? else {
+        let Some(Current { stats, created_ms }) =
+            current(self.cluster.limited_admin(), topic).await?
+        else {
             return Ok((0, Vec::new()));
         };
         let consumed = stats.durable().filter(|(_, it)| !it.consumers.is_empty());
@@ -244,7 +260,12 @@ impl RemoteProducer for Guard {
             Some((source, topic)) => Origin::Pulsar(source, topic),
             None => Origin::Log(&*self.cursor),
         };
-        let check = Check { cluster: &self.cluster, origin, topic: &topic };
+        let check = Check {
+            admin: self.cluster.limited_admin(),
+            cluster: &self.cluster,
+            origin,
+            topic: &topic,
+        };
         let checked = behind_topics(&events, Box::pin(check.run(&progress, known, last))).await;
         let lost = match (&checked, known) {
             (Ok(lost), _) => *lost,
@@ -328,7 +349,7 @@ impl Check<'_> {
             (None, Some(last)) => {
                 let since_ms =
                     progress.others.get(FIRST_SESSION).map_or(0, |it| it.cast_unsigned());
-                let found = permitted(stats(self.cluster, self.topic).await)?;
+                let found = permitted(stats(self.admin, self.topic).await)?;
                 let is_empty = found.is_some_and(|it| it.is_none_or(|it| it.is_empty()));
                 let is_lost = is_empty && self.would_retain((last, since_ms), FOREVER).await?;
                 Ok(is_lost.then_some(Lost::Emptied))
@@ -339,7 +360,7 @@ impl Check<'_> {
 
     /// Whether the topic is certain to be the known one.
     async fn is_still(&self, known: Known) -> Result<bool, PulsarError> {
-        let found = permitted(current(self.cluster, self.topic).await)?.flatten();
+        let found = permitted(current(self.admin, self.topic).await)?.flatten();
         Ok(found.is_some_and(|it| it.created_ms == known.created_ms && it.created_ms > 0))
     }
 
@@ -368,7 +389,7 @@ impl Check<'_> {
         known: Known,
         last: Option<Position>,
     ) -> Result<Option<Lost>, PulsarError> {
-        let created_ms = match permitted(current(self.cluster, self.topic).await)? {
+        let created_ms = match permitted(current(self.admin, self.topic).await)? {
             // The topic was truncated.
             Some(Some(Current { stats, created_ms }))
                 if stats.is_empty()
@@ -448,7 +469,7 @@ impl Drop for Session {
         let sessions = cluster.config.cache::<LastSessions>();
         sessions.lock().insert(topic.clone(), LastSession { ended_ms, has_backlog: None });
         self.runtime.spawn(async move {
-            let stats = stats(&cluster, &topic).await.ok().flatten();
+            let stats = stats(cluster.limited_admin(), &topic).await.ok().flatten();
             let has_backlog = stats.map(|it| it.durable().any(|(_, it)| it.has_backlog));
             let mut sessions = sessions.lock();
             if let Some(last) = sessions.get_mut(&topic).filter(|it| it.ended_ms == ended_ms) {
@@ -475,13 +496,13 @@ async fn refresh(cluster: Arc<Cluster>, cursor: Arc<dyn LogSource>, topic: Arc<s
 }
 
 /// `None` if the topic does not exist.
-async fn stats(cluster: &Cluster, topic: &str) -> Result<Option<TopicStats>, AdminError> {
-    found(cluster.limited_admin().stats(topic).await)
+async fn stats(admin: Admin<'_>, topic: &str) -> Result<Option<TopicStats>, AdminError> {
+    found(admin.stats(topic).await)
 }
 
-async fn current(cluster: &Cluster, topic: &str) -> Result<Option<Current>, AdminError> {
-    let Some(stats) = stats(cluster, topic).await? else { return Ok(None) };
-    let created_ms = found(cluster.limited_admin().created_ms(topic, stats.creation).await)?;
+async fn current(admin: Admin<'_>, topic: &str) -> Result<Option<Current>, AdminError> {
+    let Some(stats) = stats(admin, topic).await? else { return Ok(None) };
+    let created_ms = found(admin.created_ms(topic, stats.creation).await)?;
     Ok(created_ms.map(|created_ms| Current { stats, created_ms }))
 }
 
@@ -491,7 +512,7 @@ async fn identify(
     incarnation: u64,
     earlier: Option<Known>,
 ) -> Result<Option<Known>, AdminError> {
-    let Some(Current { stats, created_ms }) = current(cluster, topic).await? else {
+    let Some(Current { stats, created_ms }) = current(cluster.limited_admin(), topic).await? else {
         return Ok(None);
     };
     let policies = cluster.limited_admin().policies(topic);

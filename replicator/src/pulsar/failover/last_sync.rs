@@ -18,8 +18,7 @@ use super::subscriptions::Positions;
 use super::topic::Topic;
 use crate::pulsar::PulsarError;
 use crate::pulsar::client::acked::Acked;
-use crate::pulsar::client::admin::readings::reusing;
-use crate::pulsar::client::admin::{AdminError, BATCH_INDEX_ACKS, InternalStats};
+use crate::pulsar::client::admin::{AdminError, BATCH_INDEX_ACKS, InternalStats, Readings};
 use crate::pulsar::client::ledgers::ORIGIN;
 use crate::pulsar::wire::ServerError;
 
@@ -81,6 +80,7 @@ pub(super) struct LastSync<'a> {
     pub(super) is_read_only: bool,
     /// The applications may still be running, so nothing final is done.
     pub(super) is_live: bool,
+    pub(super) readings: Readings,
 }
 
 impl LastSync<'_> {
@@ -143,7 +143,7 @@ impl LastSync<'_> {
                 settled.unread_batches = self.why_unreadable(source, name, result).await?;
             } else if !in_use.contains(name)
                 && let Some(backlog) = self.batched_backlog(name, result).await?
-                && !reusing(backlog.is_untouched(source, self.remote)).await?
+                && !self.is_untouched(source, &backlog).await?
             {
                 settlement.has_received = true;
                 match self.carry_batches(source, &backlog, &mut settled).await {
@@ -161,6 +161,15 @@ impl LastSync<'_> {
             settlement.record = Some(self.record(source, positions, moved, census));
         }
         Ok(settlement)
+    }
+
+    async fn is_untouched(
+        &self,
+        source: &Topic,
+        backlog: &Backlog<'_>,
+    ) -> Result<bool, PulsarError> {
+        let Readings { source: here, remote: there } = &self.readings;
+        backlog.is_untouched(&source.using(here), &self.remote.using(there)).await
     }
 
     /// Reads the long backlogs without a consumer.
@@ -225,7 +234,7 @@ impl LastSync<'_> {
         result: &Synced,
     ) -> Result<Option<String>, PulsarError> {
         let Some(backlog) = self.batched_backlog(name, result).await? else { return Ok(None) };
-        match reusing(backlog.unused(source)).await {
+        match backlog.unused(&source.using(&self.readings.source)).await {
             Err(error) if error.is_transient() => Err(error),
             checked => Ok(checked.err().map(|error| error.to_string())),
         }

@@ -31,7 +31,7 @@ mod scans;
 
 mod last_sync;
 
-mod sync;
+pub(super) mod sync;
 
 #[doc(hidden)]
 pub use self::arrival::Usage;

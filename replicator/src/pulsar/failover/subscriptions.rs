@@ -12,7 +12,9 @@ use super::origin::TopicStart;
 use super::report::{Failover, Synced};
 use super::topic::Topic;
 use crate::pulsar::client::acked::Acked;
-use crate::pulsar::client::admin::{COMPACTION_CURSOR, Creation, InternalStats, TopicStats, found};
+use crate::pulsar::client::admin::{
+    COMPACTION_CURSOR, Creation, InternalStats, Reading, TopicStats, found,
+};
 use crate::pulsar::client::ledgers::{Ledgers, ORIGIN};
 use crate::pulsar::source::not_loaded;
 use crate::pulsar::{PulsarCursor, PulsarError, PulsarRemote, PulsarSource};
@@ -257,13 +259,27 @@ impl Subscriptions {
     /// # Errors
     /// The admin API is unreachable or rejects the request.
     pub async fn positions(&mut self) -> Result<Positions, PulsarError> {
-        self.select(&self.topic.internal_stats().await?).await
+        self.positions_in(&Reading::default()).await
+    }
+
+    pub(crate) async fn positions_in(
+        &mut self,
+        reading: &Reading,
+    ) -> Result<Positions, PulsarError> {
+        self.select(&self.topic.using(reading).internal_stats().await?, reading).await
     }
 
     /// `None` for a partition that no client has used.
     #[doc(hidden)]
     pub async fn clients(&mut self) -> Result<Option<Clients>, PulsarError> {
-        let Some(stats) = found(self.topic.stats().await)? else { return Ok(None) };
+        self.clients_in(&Reading::default()).await
+    }
+
+    pub(crate) async fn clients_in(
+        &mut self,
+        reading: &Reading,
+    ) -> Result<Option<Clients>, PulsarError> {
+        let Some(stats) = found(self.topic.using(reading).stats().await)? else { return Ok(None) };
         self.on_stats(&stats);
         Ok(Some(Clients::of(&stats, self.topic.open_transactions(&stats).await?)))
     }
@@ -307,7 +323,7 @@ impl Subscriptions {
     #[doc(hidden)]
     pub async fn surveyed(&mut self, cursor: &PulsarCursor) -> Result<Positions, PulsarError> {
         match cursor.surveys().recv().await {
-            Ok(Some(stats)) => self.select(&stats).await,
+            Ok(Some(stats)) => self.select(&stats, &Reading::default()).await,
             Ok(None) | Err(_) => self.positions().await,
         }
     }
@@ -323,7 +339,12 @@ impl Subscriptions {
         self.shared = shared.map(|(name, _)| name.clone()).collect();
     }
 
-    async fn select(&mut self, stats: &InternalStats) -> Result<Positions, PulsarError> {
+    async fn select(
+        &mut self,
+        stats: &InternalStats,
+        reading: &Reading,
+    ) -> Result<Positions, PulsarError> {
+        let topic = self.topic.using(reading);
         let (ledgers, is_compacted) = (stats.ledgers.clone(), stats.is_compacted);
         let mut acked = BTreeMap::from_iter(
             stats.cursors.iter().map(|(name, it)| (name.clone(), it.acked.clone())),
@@ -332,13 +353,13 @@ impl Subscriptions {
             .retain(|name, _| !INTERNAL.contains(&&**name) && !name.starts_with(&self.replicators));
         acked.retain(|name, _| self.anchor.as_ref() != Some(name));
         if acked.keys().any(|name| !self.is_wanted.contains_key(name)) {
-            self.on_stats(&self.topic.stats().await?);
+            self.on_stats(&topic.stats().await?);
         }
         // A reader may have left between the two requests. A durable cursor stays.
         if acked.keys().any(|name| !self.is_wanted.contains_key(name)) {
             let stored = self.topic.admin().stored_cursors(&self.topic.name).await?;
             // A new subscription follows its cursor.
-            self.on_stats(&self.topic.stats().await?);
+            self.on_stats(&topic.using(&reading.renewing()).stats().await?);
             let is_hidden =
                 |it: &&String| acked.contains_key(*it) && !self.is_wanted.contains_key(*it);
             if let Some(name) = stored.iter().find(is_hidden) {
@@ -346,7 +367,7 @@ impl Subscriptions {
             }
         }
         acked.retain(|name, _| self.is_wanted.get(name) == Some(&true));
-        let created_ms = self.topic.admin().created_ms(&self.topic.name, self.creation).await?;
+        let created_ms = topic.admin().created_ms(&topic.name, self.creation).await?;
         self.creation = Creation::at(created_ms);
         let start = TopicStart { created_ms, retained_from: Some(ledgers.start()) };
         let mut in_history = BTreeMap::new();
@@ -365,7 +386,7 @@ impl Subscriptions {
             shared: self.shared.clone(),
             flows: self.flows.clone(),
             added: stats.added,
-            arrivals: self.topic.arrivals(stats).await?,
+            arrivals: topic.arrivals(stats).await?,
             ..Positions::of(acked)
         })
     }

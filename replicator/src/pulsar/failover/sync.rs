@@ -1,6 +1,7 @@
 //! Drives one [`Machine`] per subscription of a partition. The machines share each scan.
 
 mod cutover;
+mod purpose;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,7 +13,8 @@ use georepl_cursor::{Place, Position};
 use georepl_storage::Backoff;
 use tokio::time::Instant;
 
-pub use self::cutover::RemoteState;
+pub use self::cutover::{CutoverSync, RemoteState, Round};
+pub use self::purpose::Purpose;
 use super::audit::{self, Audit, Sides};
 use super::batches::Inspection;
 use super::clients::Clients;
@@ -25,8 +27,7 @@ use super::runs::entries_in;
 use super::scans::{Census, Findings, Scans};
 use super::subscriptions::Positions;
 use super::topic::Topic;
-use crate::pulsar::client::admin::readings::reusing;
-use crate::pulsar::client::admin::{CursorStats, InternalStats, found};
+use crate::pulsar::client::admin::{CursorStats, InternalStats, Reading, Readings, found};
 use crate::pulsar::client::ledgers::{Ledgers, ORIGIN};
 use crate::pulsar::wire::ServerError;
 use crate::pulsar::{PulsarError, PulsarRemote, PulsarSource};
@@ -41,13 +42,10 @@ pub struct SubscriptionSync {
     /// The source topic, and the remote's cluster name.
     echoes: Option<(Topic, Arc<str>)>,
     machines: BTreeMap<String, Machine>,
-    runs_max: usize,
+    purpose: Purpose,
     audits: BTreeMap<String, Audit>,
     /// The audits get at most a tenth of the time.
     next_audit: Option<Instant>,
-    carries_individual: bool,
-    /// It creates and acknowledges nothing.
-    is_read_only: bool,
     found: Findings,
     /// The first entry that an open transaction at the remote has kept from the last scan.
     hidden: Option<Position>,
@@ -63,8 +61,6 @@ pub struct SubscriptionSync {
     inspections: BTreeMap<String, Inspection>,
 }
 
-/// Per topic, subscription and side. A run takes about 64 bytes.
-const RUNS_MAX: usize = 16_384;
 /// The wait for the remote's cursor to show an acknowledgement.
 const CONFIRMATION: Backoff =
     Backoff { first: Duration::from_millis(10), longest: Duration::from_secs(2) };
@@ -89,11 +85,9 @@ impl SubscriptionSync {
             sender: sender.into(),
             echoes,
             machines,
-            runs_max: RUNS_MAX,
+            purpose: Purpose::FOLLOW,
             audits,
             next_audit,
-            carries_individual: false,
-            is_read_only: false,
             found: Findings::new(),
             hidden: None,
             copied_end: None,
@@ -135,7 +129,8 @@ impl SubscriptionSync {
     /// Makes the following calls examine the whole backlog, whatever time and memory that takes.
     #[doc(hidden)]
     pub fn examine_everything(&mut self) {
-        (self.runs_max, self.next_audit) = (usize::MAX, None);
+        self.purpose.is_exhaustive = true;
+        self.next_audit = None;
         self.machines.values_mut().for_each(Machine::unlimit);
     }
 
@@ -143,20 +138,25 @@ impl SubscriptionSync {
     /// often for that.
     #[doc(hidden)]
     pub fn carry_individual_acks(&mut self) {
-        self.carries_individual = true;
+        self.purpose.carries_individual = true;
     }
 
     /// Makes the following calls compare the subscriptions without changing them.
     #[doc(hidden)]
     pub fn only_observe(&mut self) {
-        self.is_read_only = true;
+        self.purpose.is_read_only = true;
     }
 
     /// The applications that use the remote's topic.
     #[doc(hidden)]
     pub async fn clients(&mut self) -> Result<Clients, PulsarError> {
-        let Some(stats) = found(self.remote.stats().await)? else { return Ok(Clients::default()) };
-        let created_ms = self.remote.admin().created_ms(&self.remote.name, stats.creation).await?;
+        self.clients_in(&Reading::default()).await
+    }
+
+    async fn clients_in(&mut self, reading: &Reading) -> Result<Clients, PulsarError> {
+        let remote = self.remote.using(reading);
+        let Some(stats) = found(remote.stats().await)? else { return Ok(Clients::default()) };
+        let created_ms = remote.admin().created_ms(&remote.name, stats.creation).await?;
         if self.created_ms.replace(created_ms).is_some_and(|earlier| earlier != created_ms) {
             self.machines.clear();
             self.found = Findings::new();
@@ -221,13 +221,17 @@ impl SubscriptionSync {
     /// A position must not be after the replicated entries. `synced` has the results of the
     /// previous call, also of an earlier process, and receives the new ones.
     pub async fn advance(&mut self, positions: &Positions, synced: &mut BTreeMap<String, Synced>) {
-        self.advance_boxed(positions, synced).await
+        self.advance_in(positions, synced, self.purpose.carries_individual, Reading::default())
+            .await
     }
 
-    fn advance_boxed<'a>(
+    /// It starts with a `reading` of the remote, and renews that after each acknowledgement.
+    fn advance_in<'a>(
         &'a mut self,
         positions: &'a Positions,
         synced: &'a mut BTreeMap<String, Synced>,
+        carries_individual: bool,
+        mut reading: Reading,
     ) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let names = &positions.mark_deletes;
@@ -236,7 +240,7 @@ impl SubscriptionSync {
             let mut pending = BTreeMap::new();
             for (name, &consumed) in names {
                 let result = synced.entry(name.clone()).or_default();
-                if self.found.census.is_some() {
+                if self.purpose.is_cutover {
                     (result.has_moved, result.has_stayed) = (false, false);
                 }
                 pending.insert(
@@ -249,7 +253,9 @@ impl SubscriptionSync {
                 if attempts > 0 {
                     tokio::time::sleep(CONFIRMATION.delay(attempts)).await;
                 }
-                let scanned = self.refresh(&pending, positions, synced).await;
+                let scanned = self.refresh(&pending, positions, synced, &reading).await;
+                reading = reading.renewing();
+                self.choose_carried(positions, carries_individual);
                 for (name, mut state) in std::mem::take(&mut pending) {
                     if let Some(result) = self.ended.get(name) {
                         synced.insert(name.into(), result.clone());
@@ -333,11 +339,12 @@ impl SubscriptionSync {
             inspections: &self.inspections,
             sent_back: None,
             is_live: false,
+            readings: Readings::default(),
             view: self.latest.as_ref(),
             machines: &self.machines,
             audits: &self.audits,
             found: &self.found,
-            is_read_only: self.is_read_only,
+            is_read_only: self.purpose.is_read_only,
         }
     }
 
@@ -397,22 +404,19 @@ impl SubscriptionSync {
         pending: &BTreeMap<&str, Pending>,
         positions: &Positions,
         synced: &BTreeMap<String, Synced>,
+        reading: &Reading,
     ) -> Result<Ledgers, PulsarError> {
         Box::pin(self.remote.cluster.require_admin(&self.remote.name)).await?;
-        let read = Box::pin(RemoteView::read(&self.remote, &self.sender));
-        let (view, stats) = match pending.values().all(|state| state.attempts == 0) {
-            true => reusing(read).await?,
-            false => read.await?,
-        };
+        let (view, stats) =
+            Box::pin(RemoteView::read(&self.remote.using(reading), &self.sender)).await?;
         self.latest = Some(view);
         let InternalStats { ledgers, mut cursors, horizon, .. } = stats;
-        match &mut self.found.census {
-            Some(census) if census.horizons == (positions.horizon, horizon) => {}
-            Some(census) => {
-                *census = Census::new((positions.horizon, horizon));
-                self.machines.clear();
-            }
-            None => Box::pin(self.find_ended(positions, synced, &cursors)).await?,
+        let horizons = (positions.horizon, horizon);
+        if !self.purpose.is_cutover {
+            Box::pin(self.find_ended(positions, synced, &cursors)).await?;
+        } else if self.found.census.as_ref().is_none_or(|it| it.horizons != horizons) {
+            self.found.census = Some(Census::new(horizons));
+            self.machines.clear();
         }
         for name in positions.mark_deletes.keys() {
             if self.machines.contains_key(name) && !pending.contains_key(&**name) {
@@ -440,7 +444,6 @@ impl SubscriptionSync {
         if let Some((_, remote_name)) = &self.echoes {
             scans.read_echoes(remote_name).await?;
         }
-        self.choose_carried(positions);
         self.take_back(positions);
         Box::pin(self.find_hidden(&ledgers)).await?;
         Ok(ledgers)
@@ -476,7 +479,7 @@ impl SubscriptionSync {
     fn on_cursor(&mut self, name: &str, cursor: Acked, positions: &Positions, synced: &Synced) {
         let individual = positions.acked.get(name).map(|it| it.ranges.clone()).unwrap_or_default();
         let Some(machine) = self.machines.get_mut(name) else {
-            let mut machine = Machine::new(cursor, synced.through, self.runs_max);
+            let mut machine = Machine::new(cursor, synced.through, self.purpose.runs_max());
             machine.on_individual(individual, Vec::new());
             self.machines.insert(name.into(), machine);
             self.audits.remove(name);
@@ -516,7 +519,7 @@ impl SubscriptionSync {
 
     /// The acknowledgements of chunks are always carried, because Pulsar's Shared dispatcher stops
     /// at a chunk whose first chunk is acknowledged.
-    fn choose_carried(&mut self, positions: &Positions) {
+    fn choose_carried(&mut self, positions: &Positions, carries_individual: bool) {
         let chunks = &mut self.found.chunks;
         let consumed = positions.mark_deletes.values().min();
         chunks.retain(|chunk| consumed.is_some_and(|end| Place::after(*chunk) > *end));
@@ -524,7 +527,7 @@ impl SubscriptionSync {
             let Some(acked) = positions.acked.get(name) else { continue };
             let later = chunks.iter().filter(|it| Place::before(**it) >= acked.mark_delete);
             let consumed = later.filter(|it| acked.contains(**it));
-            let carried = match self.carries_individual {
+            let carried = match carries_individual {
                 true => acked.ranges.clone(),
                 false => consumed.map(|it| Place::before(*it)..Place::after(*it)).collect(),
             };
@@ -537,7 +540,7 @@ impl SubscriptionSync {
         let scanned = self.machines.values().filter_map(|it| it.scan_from(Side::Remote)).max();
         let span = (scanned.unwrap_or_else(|| ledgers.end()), ledgers.end());
         self.hidden = self.remote.hidden(ledgers, span).await?;
-        if self.runs_max < usize::MAX {
+        if !self.purpose.is_exhaustive {
             return Ok(());
         }
         let end = *self.copied_end.get_or_insert(span.1);
@@ -560,7 +563,7 @@ impl SubscriptionSync {
         state: &mut Pending,
         ledgers: &Ledgers,
     ) -> Result<bool, PulsarError> {
-        if self.is_read_only {
+        if self.purpose.is_read_only {
             let missing = || PulsarError::Unfit("the remote does not have it yet".into());
             return self.machines.get(name).map(|_| true).ok_or_else(missing);
         }

@@ -17,7 +17,7 @@ use super::origin::TopicStart;
 use crate::message::{Facts, Frame};
 use crate::partition::partition_of;
 use crate::pulsar::client::admin::{
-    Admin, AdminError, InternalStats, TopicStats, found, topic_resource,
+    Admin, AdminError, InternalStats, Reading, TopicStats, found, topic_resource,
 };
 use crate::pulsar::client::broker_text::required_role;
 use crate::pulsar::client::cluster::Cluster;
@@ -31,10 +31,12 @@ use crate::pulsar::source::{Bookies, Content, Scanner, subscription};
 use crate::pulsar::wire::{MessageId, ServerError};
 use crate::pulsar::{PulsarRemote, PulsarSource};
 
+#[derive(Clone)]
 pub(super) struct Topic {
     pub(super) cluster: Arc<Cluster>,
     pub(super) name: String,
     bookies: Option<Arc<Bookies>>,
+    reading: Option<Reading>,
 }
 
 impl Topic {
@@ -43,11 +45,17 @@ impl Topic {
             cluster: source.cluster.clone(),
             name: name.into(),
             bookies: source.bookies.get().cloned(),
+            reading: None,
         }
     }
 
     pub(super) fn at_remote(remote: &PulsarRemote, name: &str) -> Self {
-        Self { cluster: remote.cluster.clone(), name: name.into(), bookies: None }
+        Self { cluster: remote.cluster.clone(), name: name.into(), bookies: None, reading: None }
+    }
+
+    /// The same topic, with the stats of a reading. It must not be polled.
+    pub(super) fn using(&self, reading: &Reading) -> Self {
+        Self { reading: Some(reading.clone()), ..self.clone() }
     }
 
     /// `None` unless this is a later partition.
@@ -57,11 +65,12 @@ impl Topic {
             cluster: self.cluster.clone(),
             name: format!("{topic}-partition-0"),
             bookies: None,
+            reading: None,
         })
     }
 
     pub(super) fn admin(&self) -> Admin<'_> {
-        self.cluster.limited_admin()
+        self.cluster.limited_admin().using(self.reading.as_ref())
     }
 
     pub(super) async fn stats(&self) -> Result<TopicStats, AdminError> {

@@ -24,7 +24,7 @@ pub use self::hazards::{EXPIRY, Exposure};
 pub use self::provenance::Live;
 pub use self::table::{COMPACTED, HISTORY, SCHEMA_STRATEGY, TERMINATED};
 use super::client::address::topic_parts;
-use super::client::admin::{Admin, found, topic_path};
+use super::client::admin::{Admin, Reading, found, topic_path};
 use super::client::cluster::Cluster;
 pub use super::client::recent::Recent;
 use super::{PulsarError, PulsarRemote, PulsarSource};
@@ -118,6 +118,7 @@ pub enum PolicyOutcome {
 pub struct Policies {
     cluster: Arc<Cluster>,
     shared: Arc<Shared>,
+    reading: Option<Reading>,
 }
 
 /// `None` if the namespace, or its topic `__change_events`, does not exist.
@@ -217,12 +218,24 @@ impl fmt::Display for PolicyFinding {
 impl Policies {
     /// Those of a source.
     pub fn of_source(source: &PulsarSource) -> Self {
-        Self { cluster: source.cluster.clone(), shared: source.cluster.config.cache() }
+        Self {
+            cluster: source.cluster.clone(),
+            shared: source.cluster.config.cache(),
+            reading: None,
+        }
     }
 
     /// Those of a remote.
     pub fn of_remote(remote: &PulsarRemote) -> Self {
-        Self { cluster: remote.cluster.clone(), shared: remote.cluster.config.cache() }
+        Self {
+            cluster: remote.cluster.clone(),
+            shared: remote.cluster.config.cache(),
+            reading: None,
+        }
+    }
+
+    pub(crate) fn using(self, reading: &Reading) -> Self {
+        Self { reading: Some(reading.clone()), ..self }
     }
 
     /// A resource's settings as of `since` or later. With a `remote`, also what a sync to that needs.
@@ -324,7 +337,9 @@ impl Policies {
 
     fn admin(&self) -> Admin<'_> {
         let admin = self.cluster.admin().limited_by(&self.cluster.policy_requests);
-        admin.if_denied(Some("make the role an administrator of the tenant"))
+        admin
+            .using(self.reading.as_ref())
+            .if_denied(Some("make the role an administrator of the tenant"))
     }
 }
 

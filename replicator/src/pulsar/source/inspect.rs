@@ -12,7 +12,7 @@ use super::error::CursorError;
 use super::machine::{Gap, Question, Step};
 use super::record::Record;
 use super::rest::{Cursor, Subscription, not_loaded};
-use crate::pulsar::client::admin::InternalStats;
+use crate::pulsar::client::admin::{InternalStats, Reading};
 use crate::pulsar::client::consumer::Subscribe;
 use crate::pulsar::client::ledgers::{Ledgers, ORIGIN};
 use crate::pulsar::wire::ServerError;
@@ -65,15 +65,16 @@ impl PulsarSource {
     /// [`CursorError`].
     #[doc(hidden)]
     pub async fn inspect(&self, topic: &str) -> Result<TopicState, CursorError> {
-        self.inspect_boxed(topic).await
+        self.inspect_in(topic, &Reading::default()).await
     }
 
-    fn inspect_boxed<'a>(
+    pub(crate) fn inspect_in<'a>(
         &'a self,
         topic: &'a str,
+        reading: &'a Reading,
     ) -> BoxFuture<'a, Result<TopicState, CursorError>> {
         Box::pin(async move {
-            let mut subscriptions = match self.subscriptions(topic).await {
+            let mut subscriptions = match self.subscriptions_in(topic, reading).await {
                 Err(CursorError::NotFound(_)) if self.is_partition(topic).await? => {
                     let (ledgers, anchors) = Default::default();
                     return Ok(TopicState {
@@ -90,7 +91,8 @@ impl PulsarSource {
                 }
                 subscriptions => subscriptions?,
             };
-            let (internals, prefix) = (self.internals(topic).await?, self.anchor_name(""));
+            let internals = self.admin().using(reading).internal_stats(topic).await?;
+            let prefix = self.anchor_name("");
             for name in internals.cursors.keys().filter(|name| name.starts_with(&prefix)) {
                 if !subscriptions.contains_key(name) {
                     subscriptions = Box::pin(self.load_anchor(topic, name)).await?;

@@ -16,7 +16,7 @@ use crate::message::{Frame, unix_time_ms};
 use crate::partition::{partition_of, root};
 use crate::pulsar::client::admin::{
     Admin, AdminError, Creation, CursorStats, EffectivePolicies, InternalStats, Policy, Quota,
-    found, permitted, topic_resource,
+    Reading, found, permitted, topic_resource,
 };
 use crate::pulsar::client::ledgers::{ORIGIN, place_after};
 use crate::pulsar::wire::MessageId;
@@ -109,7 +109,15 @@ impl PulsarSource {
         &self,
         topic: &str,
     ) -> Result<BTreeMap<String, Subscription>, CursorError> {
-        let stats = self.admin().stats(topic).await?;
+        self.subscriptions_in(topic, &Reading::default()).await
+    }
+
+    pub(super) async fn subscriptions_in(
+        &self,
+        topic: &str,
+        reading: &Reading,
+    ) -> Result<BTreeMap<String, Subscription>, CursorError> {
+        let stats = self.admin().using(reading).stats(topic).await?;
         let mut subscriptions = BTreeMap::new();
         for (name, mut it) in stats.subscriptions {
             let subscription = Subscription {

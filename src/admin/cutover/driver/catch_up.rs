@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use georepl_replicator::pulsar::readings;
+use georepl_replicator::pulsar::__private::Readings;
 use georepl_replicator::pulsar::source::AnchorState;
 use tokio::time::{Instant, sleep, timeout};
 use wildmatch::WildMatch;
@@ -30,6 +30,7 @@ impl Run<'_> {
         &self,
         facts: &Facts,
         mut anchor: Option<AnchorState>,
+        readings: &mut Readings,
     ) -> Result<(Option<AnchorState>, Option<Finding>), Error> {
         let topic = &facts.topic;
         let mut moved = (None, Instant::now());
@@ -85,12 +86,12 @@ impl Run<'_> {
                 return Ok((anchor, stall(facts, &stored)));
             }
             sleep(POLL_INTERVAL).await;
-            anchor = self.later_anchor(topic).await?;
+            anchor = self.later_anchor(topic, readings).await?;
         }
         let replication = self.start(facts, anchor.as_ref(), Options::new().until_drained())?;
         let end = drain(&replication, self.options).await;
         self.replications.lock().remove(topic);
-        let anchor = self.later_anchor(topic).await?;
+        let anchor = self.later_anchor(topic, readings).await?;
         match end {
             End::Finished { failure } => {
                 if keeps_up && failure.is_none() {
@@ -99,7 +100,7 @@ impl Run<'_> {
                 Ok((anchor, failure))
             }
             End::Displaced if anchor.as_ref().is_some_and(|it| it.owner.is_some()) => {
-                Box::pin(self.catch_up(facts, anchor)).await
+                Box::pin(self.catch_up(facts, anchor, readings)).await
             }
             End::Displaced => {
                 Err(Error::new(ErrorKind::Unreachable, "another process has used the anchor"))
@@ -112,6 +113,7 @@ impl Run<'_> {
         &self,
         facts: &Facts,
         mut anchor: Option<AnchorState>,
+        readings: &mut Readings,
     ) -> Result<(Option<AnchorState>, Option<Finding>), Error> {
         let (first, start) = (anchor.as_ref().map(|it| it.place), Instant::now());
         while let Some(it) = &anchor {
@@ -132,7 +134,7 @@ impl Run<'_> {
                 return Ok((anchor, Some(cause)));
             }
             sleep(POLL_INTERVAL).await;
-            anchor = self.later_anchor(&facts.topic).await?;
+            anchor = self.later_anchor(&facts.topic, readings).await?;
         }
         Ok((anchor, None))
     }
@@ -154,9 +156,13 @@ impl Run<'_> {
     }
 
     /// The remote has to be read after the anchor, or the latest copies would look lost.
-    async fn later_anchor(&self, topic: &str) -> Result<Option<AnchorState>, Error> {
-        readings::forget();
-        self.anchor(topic).await
+    async fn later_anchor(
+        &self,
+        topic: &str,
+        readings: &mut Readings,
+    ) -> Result<Option<AnchorState>, Error> {
+        *readings = Readings::default();
+        self.anchor(topic, &readings.source).await
     }
 
     fn has_started(&self, topic: &str) -> bool {

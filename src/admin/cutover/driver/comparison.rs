@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt};
 use georepl_cursor::Place;
 use georepl_replicator::Source;
+use georepl_replicator::pulsar::__private::Reading;
 use georepl_replicator::pulsar::{PulsarRemote, partition_of};
 use georepl_replicator::verify::{Copied, CopyReader, Digest, Item, Report, Scan, VerifyError};
 use parking_lot::Mutex;
@@ -15,7 +16,7 @@ use super::super::facts::{Comparison, Facts};
 use super::super::mode::Scope;
 use super::run::{Compared, Places, Run};
 use crate::error::Error;
-use crate::source::pulsar::ORIGIN;
+use crate::source::pulsar::{ORIGIN, replicated};
 
 /// So many entries take little memory, so their comparison waits for no other.
 const SHORT_TAIL: u64 = 64;
@@ -71,6 +72,7 @@ impl Run<'_> {
         &self,
         facts: &Facts,
         compared: &mut Option<Compared>,
+        source: &Reading,
     ) -> Result<Comparison, Error> {
         let topic = &*facts.topic;
         let count = self.partition_count(topic).await?;
@@ -103,7 +105,7 @@ impl Run<'_> {
                 report
             }
             earlier => {
-                let (report, part) = self.compare_entries(facts, earlier, start).await?;
+                let (report, part) = self.compare_entries(facts, earlier, start, source).await?;
                 *compared = (report.faults() == 0).then_some(part);
                 report
             }
@@ -117,23 +119,34 @@ impl Run<'_> {
         facts: &Facts,
         earlier: Option<Compared>,
         start: Places,
+        source: &Reading,
     ) -> Result<(Report, Compared), Error> {
         let (topic, remote) = (&*facts.topic, self.remote.name());
         let mut on_entry = || self.options.progress.send_modify(|it| it.compared += 1);
         let is_growing = facts.is_live()
             || self.request.scope == Scope::Consumers
             || !facts.survey().clients.producers.is_empty();
+        // The wait for a turn can be long, and the remote may trim what running consumers pass meanwhile.
+        let state = |is_near: bool| async move {
+            let reading = if is_growing && !is_near { &source.renewing() } else { source };
+            replicated(self.source, topic, remote, reading).await
+        };
         let backlog = (!self.request.is_full).then(|| Compared::empty(start));
         for part in earlier.into_iter().chain(backlog) {
-            let _turn = match facts.survey().state.end.is_some_and(|end| part.is_near(end)) {
-                true => None,
-                false => Some(self.comparisons.acquire().await),
-            };
+            let is_near = facts.survey().state.end.is_some_and(|end| part.is_near(end));
+            let _turn = if is_near { None } else { Some(self.comparisons.acquire().await) };
+            let state = state(is_near).await?;
             let rest = self.rest_after(part.clone());
             let reader = self.remote.names.copies(Arc::new(rest.clone()));
             let report = self
                 .admin
-                .compare((topic, remote), (&*reader, &[]), Some(part.end.0), &mut on_entry)
+                .compare(
+                    (topic, remote),
+                    (&*reader, &[]),
+                    Some(part.end.0),
+                    Some(state),
+                    &mut on_entry,
+                )
                 .await?;
             let may_repeat_part = part.matched > 0 && report.trimmed_at_source > 0;
             if report.faults() + report.trimmed_at_remote == 0
@@ -146,7 +159,9 @@ impl Run<'_> {
         let _turn = self.comparisons.acquire().await;
         let whole = self.rest_after(Compared::empty((ORIGIN, ORIGIN)));
         let reader = self.remote.names.copies(Arc::new(whole.clone()));
-        Ok(whole.finish(self.admin.verify(topic, remote, &*reader, on_entry).await?))
+        let state = Some(state(false).await?);
+        let report = self.admin.verify_boxed(topic, remote, &*reader, state, Box::new(on_entry));
+        Ok(whole.finish(report.await?))
     }
 
     fn rest_after(&self, part: Compared) -> Rest {

@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use georepl_cursor::{Place, Position};
-use georepl_replicator::pulsar::failover::SubscriptionSync;
+use georepl_replicator::pulsar::__private::{CutoverSync, Reading};
 use georepl_replicator::pulsar::source::AnchorState;
 use georepl_replicator::pulsar::{PulsarRemote, PulsarSource, partition_of};
 use parking_lot::Mutex;
@@ -58,7 +58,7 @@ pub(super) struct Carried<'a> {
 /// It fetches every other fact again.
 #[derive(Default)]
 pub(super) struct Progress {
-    pub(super) sync: Option<SubscriptionSync>,
+    pub(super) sync: Option<CutoverSync>,
     pub(super) compared: Option<Compared>,
     /// A full comparison holds only until the remote trims.
     pub(super) remote_start: Option<Place>,
@@ -153,8 +153,12 @@ impl<'a> Run<'a> {
         self.flags.lock().get(topic).copied().unwrap_or_default()
     }
 
-    pub(super) async fn anchor(&self, topic: &str) -> Result<Option<AnchorState>, Error> {
-        Ok(self.source.inspect(topic).await?.anchors.remove(self.remote.name()))
+    pub(super) async fn anchor(
+        &self,
+        topic: &str,
+        reading: &Reading,
+    ) -> Result<Option<AnchorState>, Error> {
+        Ok(reading.inspect(self.source, topic).await?.anchors.remove(self.remote.name()))
     }
 
     /// Of the source's topic that has this partition, or 0.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
 use futures::FutureExt;
-use georepl_replicator::pulsar::__private::require_termination;
+use georepl_replicator::pulsar::__private::{Reading, require_termination};
 
 use super::super::implied::{Flags, implied};
 use super::run::{Run, recorded_flags};
@@ -45,7 +45,7 @@ impl Run<'_> {
     async fn earlier(&self, topic: String) -> Option<Flags> {
         let mut retries = Retries::default();
         loop {
-            let anchor = self.anchor(&topic).await;
+            let anchor = self.anchor(&topic, &Reading::default()).await;
             if !retries.follow(anchor.as_ref().err()).await {
                 let anchor = anchor.ok()??;
                 // An interrupted run may have left an anchor without its options.

@@ -3,12 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use georepl_replicator::pulsar::__private::{CutoverSync, Purpose, Reading, Readings};
 use georepl_replicator::pulsar::Threat;
-use georepl_replicator::pulsar::failover::{
-    Compaction, Positions, SubscriptionSync, Subscriptions, ViewDifference,
-};
+use georepl_replicator::pulsar::failover::{Compaction, Positions, Subscriptions, ViewDifference};
 use georepl_replicator::pulsar::policies::Policies;
-use georepl_replicator::pulsar::readings::{self, recording, reusing};
 use georepl_replicator::pulsar::source::{AnchorState, Begin, CursorError};
 
 use super::super::facts::{Anchor, Exclusion, Facts, RemoteSurvey, Replication, Risks, Survey};
@@ -29,6 +27,7 @@ struct Partition<'a, 'run> {
     facts: Facts,
     progress: &'a mut Progress,
     subscriptions: Subscriptions,
+    readings: Readings,
     /// `None` for a partition that no client has used.
     positions: Option<Positions>,
     anchor: Option<AnchorState>,
@@ -46,18 +45,20 @@ impl Run<'_> {
             subscriptions: self.subscriptions(&facts.topic),
             facts,
             progress: &mut *progress.lock().await,
+            readings: Readings::default(),
             positions: None,
             anchor: None,
         };
-        recording(Box::pin(partition.advance(phase))).await
+        Box::pin(partition.advance(phase)).await
     }
 
-    fn sync(&self, facts: &Facts) -> SubscriptionSync {
-        SubscriptionSync::new(self.client, &facts.remote_topic, self.source.name()).two_way(
-            self.source,
-            &facts.topic,
-            self.remote.name(),
-        )
+    fn sync(&self, facts: &Facts) -> CutoverSync {
+        let purpose = match self.request.mode {
+            Mode::Rehearse | Mode::DryRun => Purpose::DRY_RUN,
+            Mode::Switch { .. } => Purpose::SWITCH,
+        };
+        let sync = purpose.sync(self.client, &facts.remote_topic, self.source.name());
+        CutoverSync(sync.two_way(self.source, &facts.topic, self.remote.name()))
     }
 }
 
@@ -91,7 +92,11 @@ impl Partition<'_, '_> {
             Step::HandOver => self.facts.handover = Done(Box::pin(self.hand_over()).await?),
             Step::Correct => self.correct().await?,
             Step::Compare => {
-                let comparison = self.run.compare(&self.facts, &mut self.progress.compared);
+                let comparison = self.run.compare(
+                    &self.facts,
+                    &mut self.progress.compared,
+                    &self.readings.source,
+                );
                 self.facts.comparison = Done(Box::pin(comparison).await?);
             }
             Step::CompareTable => self.facts.table = Done(Box::pin(self.compare_table()).await?),
@@ -115,7 +120,10 @@ impl Partition<'_, '_> {
     /// Whether a step has failed because the remote has deleted an inactive topic meanwhile.
     async fn has_vanished(&self) -> bool {
         self.facts.is_copied()
-            && matches!(self.run.sync(&self.facts).remote_state(None).await, Ok(None))
+            && matches!(
+                self.run.sync(&self.facts).remote_state(None, &mut Readings::default()).await,
+                Ok(None)
+            )
     }
 
     async fn survey(&mut self) -> Result<(), Error> {
@@ -127,9 +135,10 @@ impl Partition<'_, '_> {
             }
             checked => checked?,
         }
-        readings::forget();
+        self.readings = Readings::default();
+        let (reading, baseline) = (&self.readings.source, facts.baseline.as_ref());
         let (survey, positions) =
-            run.survey(&facts.topic, subscriptions, facts.baseline.as_ref()).await?;
+            run.survey(&facts.topic, subscriptions, reading, baseline).await?;
         facts.source = Done(survey);
         self.positions = positions;
         Ok(())
@@ -137,7 +146,7 @@ impl Partition<'_, '_> {
 
     async fn admit(&mut self) -> Result<(), Error> {
         // In this order, the anchor's backlog includes each entry of the survey.
-        self.anchor = reusing(self.run.anchor(&self.facts.topic)).await?;
+        self.anchor = self.run.anchor(&self.facts.topic, &self.readings.source).await?;
         let earlier = self.anchor.as_ref().map(|it| RunOptions::of(&it.progress).subscriptions);
         self.facts.on_admission(earlier.unwrap_or_default());
         self.facts.carries_policies = self.run.flags_of(&self.facts.topic).policies;
@@ -159,7 +168,7 @@ impl Partition<'_, '_> {
             return Ok(Some(Exclusion::NewUnderOtherMap));
         }
         let reverse_anchor = format!("georepl.{}", run.source.name());
-        let clients = run.sync(facts).clients().await?;
+        let clients = run.sync(facts).clients(&Reading::default()).await?;
         let is_reversed = clients.others.iter().any(|name| name.ends_with(&reverse_anchor));
         Ok(is_reversed.then_some(Exclusion::Reversed))
     }
@@ -167,7 +176,8 @@ impl Partition<'_, '_> {
     async fn survey_remote(&mut self) -> Result<RemoteSurvey, Error> {
         let Self { run, facts, progress, .. } = self;
         let sync = progress.sync.get_or_insert_with(|| run.sync(facts));
-        let survey = run.survey_remote(facts, sync, self.positions.as_ref()).await?;
+        let survey =
+            run.survey_remote(facts, sync, &mut self.readings, self.positions.as_ref()).await?;
         if run.request.is_full && progress.remote_start != survey.start {
             progress.compared = None;
         }
@@ -187,9 +197,13 @@ impl Partition<'_, '_> {
             }
         }
         let (anchor, failure) = match (run.request.mode, self.anchor.take()) {
-            (Mode::Rehearse, anchor) => run.await_progress(facts, anchor).await?,
+            (Mode::Rehearse, anchor) => {
+                run.await_progress(facts, anchor, &mut self.readings).await?
+            }
             (Mode::DryRun, anchor) => (anchor, None),
-            (Mode::Switch { .. }, anchor) => run.catch_up(facts, anchor).await?,
+            (Mode::Switch { .. }, anchor) => {
+                run.catch_up(facts, anchor, &mut self.readings).await?
+            }
         };
         self.anchor = anchor;
         let anchor = self.anchor.as_ref().map(|anchor| Anchor {
@@ -207,10 +221,10 @@ impl Partition<'_, '_> {
         if !facts.is_live() && !facts.survey().state.is_replicated(anchor.place, anchor.backlog) {
             return Ok(None);
         }
-        let source = (&**run.source, &*facts.topic);
-        match reusing(run.client.require_copies(&facts.remote_topic, source, &anchor.progress))
-            .await
-        {
+        let (there, reading) = (&facts.remote_topic, &self.readings.remote);
+        let check =
+            reading.require_copies(run.client, there, run.source, &facts.topic, &anchor.progress);
+        match check.await {
             Err(error) if error.is_transient() => Err(error.into()),
             checked => Ok(checked.err().map(|error| error.to_string())),
         }
@@ -224,7 +238,8 @@ impl Partition<'_, '_> {
             left_out: facts.remote_survey().departures.keys().collect(),
             anchor: self.anchor.as_ref(),
             at_source: &facts.survey().clients,
-            at_remote: reusing(sync.clients()).await?,
+            at_remote: sync.clients(&self.readings.remote).await?,
+            readings: &self.readings,
             is_dry: !run.request.mode.writes(),
             is_live: facts.is_live(),
         };
@@ -236,7 +251,7 @@ impl Partition<'_, '_> {
             compacts(&self.facts, self.run.request) && self.compact_evenly().await?;
         let has_changed = self.has_dropped_markers().await? || has_compacted;
         if has_changed {
-            readings::forget();
+            self.readings = Readings::default();
         }
         on_correction(&mut self.facts, has_changed);
         Ok(())
@@ -259,7 +274,7 @@ impl Partition<'_, '_> {
         if !self.facts.settlement().is_some_and(|it| it.has_received) {
             return Ok(false);
         }
-        let positions = self.subscriptions.positions().await?;
+        let positions = self.readings.source.renewing().positions(&mut self.subscriptions).await?;
         let now = self.run.state(&positions, self.facts.baseline.as_ref());
         Ok(self.facts.adopt_backlogs(now))
     }
@@ -288,8 +303,9 @@ impl Partition<'_, '_> {
             let existing = carried.filter(|name| writes || clients.subscriptions.contains(name));
             names.extend(existing.map(String::as_str));
         }
-        let threats = run.client.threats(&facts.remote_topic, &names).await?;
-        let inactive_lifetime = reusing(run.client.inactive_lifetime(&facts.remote_topic)).await?;
+        let reading = &self.readings.remote;
+        let threats = reading.threats(run.client, &facts.remote_topic, &names).await?;
+        let inactive_lifetime = reading.inactive_lifetime(run.client, &facts.remote_topic).await?;
         // The subscriptions have been idle at the remote since the copy began.
         if writes && threats.contains(&Threat::IdleExpiry) {
             run.sync(facts).mark_active().await?;
@@ -301,7 +317,8 @@ impl Partition<'_, '_> {
     async fn has_equal_settings(&self) -> bool {
         let (run, topic) = (self.run, &self.facts.topic);
         let remote = run.remote.clone().permissions(run.flags_of(topic).permissions);
-        reusing(PolicySync::new(run.admin.source(), remote, false).is_partition_equal(topic)).await
+        let sync = PolicySync::new(run.admin.source(), remote, false);
+        sync.finds_partition_equal(topic, &self.readings).await
     }
 
     async fn recheck(&self) -> Result<Survey, Error> {

@@ -1,6 +1,7 @@
 //! Reads who is using a partition, in both clusters.
 
-use georepl_replicator::pulsar::failover::{Positions, SubscriptionSync, Subscriptions};
+use georepl_replicator::pulsar::__private::{CutoverSync, Reading, Readings};
+use georepl_replicator::pulsar::failover::{Positions, Subscriptions};
 use georepl_replicator::pulsar::policies::{Policies, Resource, TERMINATED};
 use tokio::time::Instant;
 
@@ -16,7 +17,8 @@ impl Run<'_> {
         topic: &str,
         baseline: Option<&SourceState>,
     ) -> Result<Survey, Error> {
-        Ok(Box::pin(self.survey(topic, &mut self.subscriptions(topic), baseline)).await?.0)
+        let (mut subscriptions, reading) = (self.subscriptions(topic), Reading::default());
+        Ok(Box::pin(self.survey(topic, &mut subscriptions, &reading, baseline)).await?.0)
     }
 
     pub(super) fn subscriptions(&self, topic: &str) -> Subscriptions {
@@ -28,11 +30,12 @@ impl Run<'_> {
         &self,
         topic: &str,
         subscriptions: &mut Subscriptions,
+        reading: &Reading,
         baseline: Option<&SourceState>,
     ) -> Result<(Survey, Option<Positions>), Error> {
         let (mut survey, mut found) = (Survey::default(), None);
-        if let Some(clients) = subscriptions.clients().await? {
-            let positions = found.insert(subscriptions.positions().await?);
+        if let Some(clients) = reading.clients(subscriptions).await? {
+            let positions = found.insert(reading.positions(subscriptions).await?);
             for name in positions.mark_deletes.keys() {
                 if positions.backlog(name) > 0 && subscriptions.has_pending_acks(name).await? {
                     survey.pending_acks.push(name.clone());
@@ -73,11 +76,12 @@ impl Run<'_> {
     pub(super) async fn survey_remote(
         &self,
         facts: &Facts,
-        sync: &mut SubscriptionSync,
+        sync: &mut CutoverSync,
+        readings: &mut Readings,
         source: Option<&Positions>,
     ) -> Result<RemoteSurvey, Error> {
-        let clients = sync.clients().await?;
-        let Some(mut state) = sync.remote_state(source).await? else {
+        let clients = sync.clients(&readings.remote).await?;
+        let Some(mut state) = sync.remote_state(source, readings).await? else {
             return Ok(RemoteSurvey {
                 clients,
                 topic: RemoteTopic::Missing,

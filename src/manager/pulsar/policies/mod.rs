@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use georepl_replicator::pulsar::__private::Readings;
 use georepl_replicator::pulsar::PulsarRemote;
 use georepl_replicator::pulsar::policies::{
     COMPACTED, Live, Origin, Policies, PolicyFinding, PolicyOutcome, Resource, Rules,
@@ -41,6 +42,8 @@ pub(crate) struct PolicySync<'a> {
     equal: BTreeSet<String>,
     /// A sync that has started since then need not be repeated.
     since: Instant,
+    /// Only for the comparison of one partition.
+    readings: Option<Readings>,
 }
 
 impl<'a> PolicySync<'a> {
@@ -54,6 +57,7 @@ impl<'a> PolicySync<'a> {
             permitted: BTreeSet::new(),
             equal: BTreeSet::new(),
             since: Instant::now(),
+            readings: None,
         }
     }
 
@@ -68,7 +72,8 @@ impl<'a> PolicySync<'a> {
     }
 
     /// Whether a partition's own settings were read in both clusters, and do not differ.
-    pub(crate) async fn is_partition_equal(&self, topic: &str) -> bool {
+    pub(crate) async fn finds_partition_equal(mut self, topic: &str, readings: &Readings) -> bool {
+        self.readings = Some(readings.clone());
         let Ok(pairs) = self.pairs(topic) else { return false };
         self.try_copy(&pairs[2], &Settings::new(), self.since)
             .await
@@ -297,7 +302,11 @@ impl<'a> PolicySync<'a> {
         };
         let copied = match self.remote.destination() {
             Some(Destination::Pulsar(client)) => {
-                let (policies, target) = (Policies::of_remote(client), (self.remote.name(), there));
+                let (mut policies, target) =
+                    (Policies::of_remote(client), (self.remote.name(), there));
+                if let Some(readings) = &self.readings {
+                    policies = readings.remote.policies(policies);
+                }
                 match self.is_guest(pair, since).await? {
                     true => {
                         Box::pin(compare_with_host(&policies, target, &record.settings, rules))
@@ -340,8 +349,11 @@ impl<'a> PolicySync<'a> {
         };
         // A backup has the grants, so that the restore can decide.
         let permissions = self.has_permissions(resource) || self.remote.pulsar().is_none();
-        let found =
-            Policies::of_source(source).read(resource, (permissions, origin), since).await?;
+        let mut policies = Policies::of_source(source);
+        if let Some(readings) = &self.readings {
+            policies = readings.source.policies(policies);
+        }
+        let found = policies.read(resource, (permissions, origin), since).await?;
         let (settings, live) = found.ok_or_else(|| missing("it does not exist at the source"))?;
         Ok((PolicyRecord::new(source.name(), resource.clone(), settings), live))
     }

@@ -9,6 +9,7 @@ mod internal_stats;
 mod paths;
 mod policies;
 mod policy_values;
+mod reading;
 pub mod readings;
 #[cfg(test)]
 pub(crate) mod samples;
@@ -35,6 +36,7 @@ pub(crate) use self::internal_stats::{
 pub(crate) use self::paths::{escaped, namespace_path, topic_path, topic_resource};
 pub(crate) use self::policies::{EffectivePolicies, Policy, rules_out_policy};
 pub(crate) use self::policy_values::{DispatchRate, Inactivity, QUOTAS, Quota, Quotas, Retention};
+pub use self::reading::{Reading, Readings};
 pub(crate) use self::stats::{Client, Creation, Filtered, SubscriptionStats, TopicStats};
 pub(crate) use self::transport::Reply;
 use self::transport::Transport;
@@ -48,15 +50,21 @@ pub(crate) struct Admin<'a> {
     limit: Option<&'a Semaphore>,
     /// Ends the message of a request that the role may not make.
     remedy: Option<&'static str>,
+    reading: Option<&'a Reading>,
 }
 
 impl<'a> Admin<'a> {
     pub(crate) fn of(config: &'a Settings) -> Self {
-        Self { config, limit: None, remedy: None }
+        Self { config, limit: None, remedy: None, reading: None }
     }
 
     pub(crate) fn limited_by(self, limit: &'a Semaphore) -> Self {
         Self { limit: Some(limit), ..self }
+    }
+
+    /// Takes a topic's stats, internal stats, creation time and properties from a reading.
+    pub(crate) fn using(self, reading: impl Into<Option<&'a Reading>>) -> Self {
+        Self { reading: reading.into(), ..self }
     }
 
     pub(crate) fn if_denied(self, remedy: Option<&'static str>) -> Self {

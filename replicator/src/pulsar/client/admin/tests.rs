@@ -6,7 +6,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
-use super::readings::{forget, recording, reusing};
+use super::Reading;
 use super::{Admin, Policy, offered, samples};
 use crate::pulsar::client::settings::Settings;
 use crate::pulsar::{PulsarConfig, PulsarError};
@@ -106,22 +106,20 @@ async fn outage_is_no_request_that_the_broker_does_not_offer() {
 }
 
 #[tokio::test]
-async fn recorded_stats_serve_only_the_first_request_of_a_reusing_step() {
+async fn only_a_step_that_is_given_a_reading_gets_its_stats() {
     let stats = samples::stats();
     let config = admin_api((200, stats), (0, Value::Null)).await;
     let admin = Admin::of(&config);
-    let is_reused =
-        async || admin.limited_by(&Semaphore::new(0)).stats(TOPIC).now_or_never().is_some();
-    recording(async {
-        admin.stats(TOPIC).await.unwrap();
-        tokio::time::pause();
-        assert!(!is_reused().await);
-        assert_eq!(reusing(async { [is_reused().await, is_reused().await] }).await, [true, false]);
-        assert!(reusing(is_reused()).await);
-        forget();
-        assert!(!reusing(is_reused()).await);
-    })
-    .await;
+    let (reading, no_requests) = (Reading::default(), Semaphore::new(0));
+    let is_reused = |reading: Option<&Reading>| {
+        admin.limited_by(&no_requests).using(reading).stats(TOPIC).now_or_never().is_some()
+    };
+    assert!(!is_reused(Some(&reading)));
+    admin.using(&reading.renewing()).stats(TOPIC).await.unwrap();
+    assert_eq!(
+        [Some(&reading), Some(&reading.renewing()), None].map(is_reused),
+        [true, false, false]
+    );
 }
 
 #[tokio::test]

@@ -12,7 +12,7 @@ use super::error::AdminError;
 use super::internal_stats::{InternalStats, cursor_name};
 use super::paths::{topic_path, topic_resource};
 use super::stats::TopicStats;
-use super::{Admin, Reply, readings};
+use super::{Admin, Reply};
 use crate::pulsar::client::error::{PulsarError, one_line};
 
 /// The partitions of a topic share a response for so long. A broker takes longer to restart.
@@ -111,22 +111,21 @@ impl Admin<'_> {
             "stats?subscriptionBacklogSize=true&getEarliestTimeInBacklog=true",
         )?;
         let reply = self.request(Method::GET, &path, &Value::Null).await?;
-        readings::record(self.key(&topic_resource(topic, STATS)?), &reply);
+        if let Some(reading) = self.reading {
+            reading.put(&topic_resource(topic, STATS)?, &reply);
+        }
         parse_stats(reply)
     }
 
     pub(super) async fn reading(self, path: &str) -> Result<Reply, AdminError> {
-        let key = self.key(path);
-        if let Some(reply) = readings::reuse(&key) {
+        if let Some(reply) = self.reading.and_then(|it| it.get(path)) {
             return Ok(reply);
         }
         let reply = self.request(Method::GET, path, &Value::Null).await?;
-        readings::record(key, &reply);
+        if let Some(reading) = self.reading {
+            reading.put(path, &reply);
+        }
         Ok(reply)
-    }
-
-    fn key(self, path: &str) -> readings::Key {
-        readings::Key { admin_url: self.config.admin_url.clone(), path: path.into() }
     }
 
     pub(crate) async fn internal_stats(self, topic: &str) -> Result<InternalStats, AdminError> {

@@ -1,10 +1,13 @@
 //! What only a cut-over asks of a sync.
 
 use std::collections::BTreeMap;
+use std::ops::{Deref, DerefMut};
 
 use georepl_cursor::Place;
 
 use super::super::arrival::Usage;
+use super::super::clients::Clients;
+use super::super::foreign::FirstSync;
 use super::super::last_sync::{LastSync, RemoteView};
 use super::super::moves::{Departure, Moves};
 use super::super::report::{Settlement, Synced};
@@ -12,7 +15,7 @@ use super::super::scans::Census;
 use super::super::subscriptions::Positions;
 use super::SubscriptionSync;
 use crate::pulsar::PulsarError;
-use crate::pulsar::client::admin::{found, readings};
+use crate::pulsar::client::admin::{Reading, Readings, found};
 use crate::pulsar::client::ledgers::ORIGIN;
 
 /// The remote's topic before a handover.
@@ -27,6 +30,62 @@ pub struct RemoteState {
     pub departures: BTreeMap<String, Departure>,
 }
 
+/// A sync whose steps share readings.
+#[derive(Debug)]
+pub struct CutoverSync(pub SubscriptionSync);
+
+/// The conditions of one handover.
+pub struct Round<'a> {
+    /// The applications may still be running, so it carries no individual or batch acknowledgements.
+    pub is_live: bool,
+    /// It leaves the batches of these subscriptions alone, because reading them would disturb a consumer.
+    pub in_use: &'a [String],
+    /// As the anchor has stored it.
+    pub first_sync: Option<FirstSync>,
+    /// It starts with these.
+    pub readings: &'a Readings,
+}
+
+impl CutoverSync {
+    /// As [`SubscriptionSync::clients`].
+    pub async fn clients(&mut self, reading: &Reading) -> Result<Clients, PulsarError> {
+        self.0.clients_in(reading).await
+    }
+
+    /// As [`SubscriptionSync::remote_state`]. It discards a reading of the source that is too old for that.
+    pub async fn remote_state(
+        &mut self,
+        source: Option<&Positions>,
+        readings: &mut Readings,
+    ) -> Result<Option<RemoteState>, PulsarError> {
+        self.0.remote_state_in(source, readings).await
+    }
+
+    /// As [`SubscriptionSync::settle`].
+    pub async fn settle(
+        &mut self,
+        positions: &Positions,
+        synced: &mut BTreeMap<String, Synced>,
+        round: Round<'_>,
+    ) -> Result<Settlement, PulsarError> {
+        self.0.settle_in(positions, synced, round).await
+    }
+}
+
+impl Deref for CutoverSync {
+    type Target = SubscriptionSync;
+
+    fn deref(&self) -> &SubscriptionSync {
+        &self.0
+    }
+}
+
+impl DerefMut for CutoverSync {
+    fn deref_mut(&mut self) -> &mut SubscriptionSync {
+        &mut self.0
+    }
+}
+
 #[doc(hidden)]
 impl SubscriptionSync {
     /// `None` if the remote lacks the topic. Call it before reading the positions for [`settle`](Self::settle).
@@ -34,14 +93,23 @@ impl SubscriptionSync {
         &mut self,
         source: Option<&Positions>,
     ) -> Result<Option<RemoteState>, PulsarError> {
+        self.remote_state_in(source, &mut Readings::default()).await
+    }
+
+    async fn remote_state_in(
+        &mut self,
+        source: Option<&Positions>,
+        readings: &mut Readings,
+    ) -> Result<Option<RemoteState>, PulsarError> {
         self.latest = None;
-        let Some((view, stats)) = found(RemoteView::read(&self.remote, &self.sender).await)? else {
+        let remote = self.remote.using(&readings.remote);
+        let Some((view, stats)) = found(RemoteView::read(&remote, &self.sender).await)? else {
             return Ok(None);
         };
         let view = self.latest.insert(view);
         // The source's positions must include what the remote has sent back by now.
         if view.sent_back.is_some() {
-            readings::forget();
+            readings.source = Reading::default();
         }
         let mut departures = BTreeMap::new();
         if let (Some((topic, remote_name)), Some(positions)) = (&self.echoes, source) {
@@ -84,25 +152,36 @@ impl SubscriptionSync {
         in_use: &[String],
         is_live: bool,
     ) -> Result<Settlement, PulsarError> {
+        self.examine_everything();
+        self.purpose.is_cutover = true;
+        let (first_sync, readings) = (self.found.foreign.first, &Readings::default());
+        self.settle_in(positions, synced, Round { is_live, in_use, first_sync, readings }).await
+    }
+
+    async fn settle_in(
+        &mut self,
+        positions: &Positions,
+        synced: &mut BTreeMap<String, Synced>,
+        round: Round<'_>,
+    ) -> Result<Settlement, PulsarError> {
+        let Round { is_live, in_use, first_sync, readings } = round;
         let sent_back = self.latest.as_ref().and_then(|remote| remote.sent_back);
         let is_first = self.found.census.is_none();
-        self.examine_everything();
-        self.carries_individual = !is_live;
+        self.found.foreign.first = first_sync;
+        self.next_audit = None;
         self.copied_end = None;
         self.audits.clear();
         self.found.census.get_or_insert_with(|| Census::new((ORIGIN, ORIGIN)));
-        self.advance(positions, synced).await;
+        self.advance_in(positions, synced, !is_live, readings.remote.clone()).await;
         if synced.values().any(|result| result.is_transient) {
             return Ok(Settlement::default());
         }
         // An inspection locks a consumer out, so it is not repeated for one that comes and goes.
-        if is_live && is_first && !self.is_read_only {
+        if is_live && is_first && !self.purpose.is_read_only {
             self.inspections = Box::pin(self.last_sync().inspect(positions, synced, in_use)).await;
         }
-        Box::pin(
-            LastSync { sent_back, is_live, ..self.last_sync() }.settle(positions, synced, in_use),
-        )
-        .await
+        let last = LastSync { sent_back, is_live, readings: readings.clone(), ..self.last_sync() };
+        Box::pin(last.settle(positions, synced, in_use)).await
     }
 
     /// Records GO in the remote's topic. That ends every replication's sync of the settled subscriptions.

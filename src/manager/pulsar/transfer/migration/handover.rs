@@ -1,10 +1,10 @@
 //! The last sync of a partition's subscriptions. It does not own the anchor, so a replication may be running.
 
 use georepl_cursor::Place;
+use georepl_replicator::pulsar::__private::{CutoverSync, Reading, Readings, Round};
 use georepl_replicator::pulsar::failover::{
-    Clients, Failover, Positions, Settlement, SubscriptionSync, Subscriptions,
+    Clients, Failover, Positions, Settlement, Subscriptions,
 };
-use georepl_replicator::pulsar::readings::reusing;
 use georepl_replicator::pulsar::source::AnchorState;
 
 use crate::error::{Error, ErrorKind};
@@ -42,24 +42,26 @@ pub(crate) struct HandoverPlan<'a> {
     pub(crate) is_dry: bool,
     /// The applications may still be running. It leaves out the repeats that the last handover will prevent.
     pub(crate) is_live: bool,
+    pub(crate) readings: &'a Readings,
 }
 
 impl HandoverPlan<'_> {
     /// Carries the positions and the individual acknowledgements.
     pub(crate) async fn run(
         self,
-        sync: &mut SubscriptionSync,
+        sync: &mut CutoverSync,
         source: &mut Subscriptions,
     ) -> Result<Handover, Error> {
         let anchor = self.anchor.map_or_else(|| Anchor::planned(ORIGIN), Anchor::stored);
-        let mut positions = reusing(self.positions(source, &anchor)).await?;
-        *sync.first_sync() = anchor.first_sync();
-        if self.is_dry {
-            sync.only_observe();
-        }
+        let mut positions = self.positions(source, &anchor, &self.readings.source).await?;
+        let round = Round {
+            is_live: self.is_live,
+            in_use: &self.in_use(&positions),
+            first_sync: anchor.first_sync(),
+            readings: self.readings,
+        };
         let mut synced = anchor.notes.subscriptions.clone();
-        let mut settlement =
-            sync.settle(&positions, &mut synced, &self.in_use(&positions), self.is_live).await?;
+        let mut settlement = sync.settle(&positions, &mut synced, round).await?;
         if let Some(problem) =
             synced.values().find_map(|it| it.problem.as_ref().filter(|_| it.is_transient))
         {
@@ -67,7 +69,7 @@ impl HandoverPlan<'_> {
         }
         if self.is_live {
             // A running replication may have passed on later acknowledgements meanwhile.
-            positions = self.positions(source, &anchor).await?;
+            positions = self.positions(source, &anchor, &self.readings.source.renewing()).await?;
         }
 
         let mut costs = Vec::new();
@@ -105,8 +107,9 @@ impl HandoverPlan<'_> {
         &self,
         source: &mut Subscriptions,
         anchor: &Anchor,
+        reading: &Reading,
     ) -> Result<Positions, Error> {
-        let mut positions = source.positions().await?;
+        let mut positions = reading.positions(source).await?;
         restrict(&mut positions, self.globs, anchor);
         positions.restrict(|name| self.left_out.iter().all(|it| *it != name), anchor.place);
         Ok(positions)

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use georepl_cursor::{ManagedCursor, Offset};
+use georepl_replicator::pulsar::__private::Purpose;
 use georepl_replicator::pulsar::PulsarRemote;
-use georepl_replicator::pulsar::failover::SubscriptionSync;
 use georepl_replicator::source::LogSource;
 use georepl_replicator::verify::Unsearched;
 use georepl_replicator::{Reason, Replicator};
@@ -138,7 +138,7 @@ impl<'a> Restore<'a> {
     }
 
     fn subscriptions(&self, stored: Vec<SubscriptionPositions>) -> Option<Subscriptions> {
-        let sync = SubscriptionSync::new(self.client, &self.job.remote_topic(), self.region.name());
+        let sync = Purpose::RESTORE.sync(self.client, &self.job.remote_topic(), self.region.name());
         Subscriptions::new(sync, stored)
     }
 

@@ -102,8 +102,6 @@ impl Subscriptions {
         let acked = |it: &Consumed| Acked::new(it.mark_delete, it.ranges.clone());
         let acked = self.consumed.iter().map(|(name, it)| (name.clone(), acked(it))).collect();
         let mut synced = BTreeMap::new();
-        self.sync.examine_everything();
-        self.sync.carry_individual_acks();
         self.sync.advance(&Positions::of(acked), &mut synced).await;
         let failure =
             |(name, it): (String, Synced)| Some(failed(&name, it.problem?, it.is_transient));

@@ -1,0 +1,46 @@
+//! What a sync is for.
+
+use super::SubscriptionSync;
+use crate::pulsar::PulsarRemote;
+
+/// Per topic, subscription and side. A run takes about 64 bytes.
+const RUNS_MAX: usize = 16_384;
+
+/// A sync gets it when it is created.
+#[derive(Clone, Copy, Debug)]
+pub struct Purpose {
+    /// It examines the whole backlog, whatever time and memory that takes.
+    pub(super) is_exhaustive: bool,
+    /// A live consumer's individual acknowledgements change too often to be carried.
+    pub(super) carries_individual: bool,
+    /// It creates and acknowledges nothing.
+    pub(super) is_read_only: bool,
+    /// It counts the remote's other messages, and syncs the subscriptions of an earlier GO too.
+    pub(super) is_cutover: bool,
+}
+
+impl Purpose {
+    /// Follows running consumers.
+    pub const FOLLOW: Self = Self {
+        is_exhaustive: false,
+        carries_individual: false,
+        is_read_only: false,
+        is_cutover: false,
+    };
+    /// Gives the remote a backup's positions.
+    pub const RESTORE: Self =
+        Self { is_exhaustive: true, carries_individual: true, ..Self::FOLLOW };
+    /// Moves the subscriptions in a cut-over.
+    pub const SWITCH: Self = Self { is_cutover: true, ..Self::RESTORE };
+    /// Compares them as they are.
+    pub const DRY_RUN: Self = Self { is_read_only: true, ..Self::SWITCH };
+
+    /// As [`SubscriptionSync::new`].
+    pub fn sync(self, remote: &PulsarRemote, topic: &str, sender: &str) -> SubscriptionSync {
+        SubscriptionSync { purpose: self, ..SubscriptionSync::new(remote, topic, sender) }
+    }
+
+    pub(super) const fn runs_max(self) -> usize {
+        if self.is_exhaustive { usize::MAX } else { RUNS_MAX }
+    }
+}
