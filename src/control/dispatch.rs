@@ -24,8 +24,8 @@ use super::protocol::{
 };
 use super::request::{self, Accepted, ProgressSender, cancellable, report, with_progress};
 use super::{
-    autorecovery, consume, copies, peer, publish, pulsar, replicate, retention, session, source,
-    verify,
+    autorecovery, consume, copies, cutover, peer, publish, pulsar, replicate, retention, session,
+    source, verify,
 };
 use crate::config::Location;
 
@@ -96,8 +96,7 @@ async fn execute(
             return Err(Failure::failed("invalid request: nested patterns"));
         }
         Command::Cutover(request) => {
-            let cutover = Box::pin(source::cut_over(admin, request, &progress));
-            cancellable(inbox, outbox, &progress, cutover).await?
+            cutover::serve(admin, request, inbox, outbox, &progress).await?
         }
         Command::Publish { so_far } => report(publish::run(owner, so_far, inbox, outbox).await?),
         Command::Consume(request) => report(consume::run(owner, request, inbox, outbox).await?),

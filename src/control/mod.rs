@@ -8,6 +8,7 @@ pub(crate) mod autorecovery;
 pub(crate) mod client;
 mod consume;
 mod copies;
+mod cutover;
 mod dispatch;
 mod failure;
 pub(crate) mod framing;

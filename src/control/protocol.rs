@@ -330,6 +330,16 @@ pub(crate) struct LiveFlags {
     pub(crate) wait: bool,
     pub(crate) timeout: Option<Duration>,
     pub(crate) consumers_only: bool,
+    /// The client sends a [`Declaration`]. A Pulsar source has no other owner process that could ignore this.
+    #[serde(default)]
+    pub(crate) declares_stop: bool,
+}
+
+/// What the operator says of the applications, once a cut-over is ready.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Declaration {
+    Stopped,
+    NotConfirmed,
 }
 
 /// The values of `--policies` and `--permissions`.

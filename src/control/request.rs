@@ -60,9 +60,19 @@ pub(super) async fn cancellable<T: Serialize>(
     progress: &ProgressSender,
     operation: impl Future<Output = Result<T, Error>>,
 ) -> Result<Value, Failure> {
+    until_cancelled(inbox.end(), outbox, progress, operation).await
+}
+
+/// As [`cancellable`], for a command that reads the client's messages itself.
+pub(super) async fn until_cancelled<T: Serialize>(
+    cancelled: impl Future<Output = ()>,
+    outbox: &mut Outbox,
+    progress: &ProgressSender,
+    operation: impl Future<Output = Result<T, Error>>,
+) -> Result<Value, Failure> {
     tokio::select! {
         result = with_progress(outbox, progress.subscribe(), Value::clone, operation) => Ok(report(result?)),
-        () = inbox.end() => Err(Failure::failed("interrupted before the report was complete")),
+        () = cancelled => Err(Failure::failed("interrupted before the report was complete")),
     }
 }
 

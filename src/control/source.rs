@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use georepl::__private::{check_with_refusals, root};
 use georepl::Error;
-use georepl::admin::{Admin, Cutover, CutoverOptions, PolicyFinding, PolicyOutcome};
+use georepl::admin::{Admin, PolicyFinding, PolicyOutcome};
 use georepl::manager::NameMap;
 use georepl::replicator::pulsar::__private::{
     Lockout, check_copied_retention, keeps_subscribed, lockouts,
@@ -13,9 +13,8 @@ use georepl::replicator::pulsar::failover::Subscriptions;
 use georepl::replicator::pulsar::source::Checked;
 use georepl::replicator::pulsar::{Grade, PulsarRemote, PulsarSource};
 
-use super::protocol::{CheckRow, Command, CutoverRequest, PolicyFlags, Run};
+use super::protocol::{CheckRow, Command, PolicyFlags};
 use super::pulsar;
-use super::request::{PROGRESS_INTERVAL, ProgressSender, report};
 use crate::config::Pulsar;
 
 const BLOCKS: &str = "; until then, cutover answers NO-GO";
@@ -184,42 +183,4 @@ fn difference(finding: &PolicyFinding, may_be_shared: bool) -> Checked {
         "policies",
         (grade, format!("{}{values}: {detail}{effect}", setting.escape_debug())),
     )
-}
-
-pub(super) async fn cut_over(
-    admin: &Admin,
-    request: CutoverRequest,
-    progress: &ProgressSender,
-) -> Result<Cutover, Error> {
-    let CutoverRequest {
-        to,
-        map,
-        topics,
-        subscriptions,
-        accept,
-        run,
-        forward,
-        full,
-        terminate,
-        policies,
-        live,
-    } = request;
-    let unnamed =
-        || Error::invalid("cutover needs the remote's cluster name; end its address with #NAME");
-    let remote = pulsar::named(admin, &to, to.name().ok_or_else(unnamed)?, &map.parse()?, true)?;
-    let mut options = CutoverOptions::default();
-    (options.dry_run, options.accept) = (run == Run::Dry, accept);
-    (options.forward, options.full, options.terminate) = (forward, full, terminate);
-    options.rehearse = live.rehearse;
-    options.wait = live.wait;
-    options.timeout = live.timeout;
-    options.consumers_only = live.consumers_only;
-    let remote = policies.apply(remote.subscriptions(subscriptions));
-    let mut cutover = admin.cutover(&remote, &topics, &options);
-    loop {
-        match tokio::time::timeout(PROGRESS_INTERVAL, &mut cutover).await {
-            Ok(result) => return result,
-            Err(_) => drop(progress.send_replace(report(&*options.progress.borrow()))),
-        }
-    }
 }

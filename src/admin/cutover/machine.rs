@@ -32,6 +32,9 @@ pub(super) struct Machine<'a> {
     previous_pass: Duration,
     /// The last passes that have found a change, but no application.
     futile_passes: u32,
+    awaits_declaration: bool,
+    /// A last pass has found an application, which disproves a declaration.
+    has_returned: bool,
 }
 
 /// What can happen in [`Phase::Ready`].
@@ -40,6 +43,10 @@ pub(super) enum Event {
     Polled,
     /// Another pass has kept up with the applications.
     Examined(Box<Found>),
+    /// The operator says that the applications have stopped.
+    Declared,
+    /// The operator will not say so.
+    Withdrawn,
     TimedOut,
 }
 
@@ -51,11 +58,17 @@ impl<'a> Machine<'a> {
             found: Found::default(),
             previous_pass: Duration::MAX,
             futile_passes: 0,
+            awaits_declaration: request.mode.awaits_declaration(),
+            has_returned: false,
         }
     }
 
     pub(super) const fn phase(&self) -> Option<Phase> {
         self.phase
+    }
+
+    pub(super) fn is_stop_inferred(&self) -> bool {
+        self.request.mode.waits() && (!self.request.mode.awaits_declaration() || self.has_returned)
     }
 
     /// The answer is positive if all are accepted. A run that has not finished has one that is not.
@@ -86,15 +99,22 @@ impl<'a> Machine<'a> {
             return;
         }
         match event {
-            Event::Polled if attendance.awaited().is_empty() => self.phase = Some(Phase::LastPass),
+            Event::Polled if !self.awaits_declaration && attendance.awaited().is_empty() => {
+                self.phase = Some(Phase::LastPass)
+            }
             Event::Examined(found) if self.has_lasting_blocker(&found) => {
                 self.found = *found;
                 self.phase = None;
             }
             Event::Polled | Event::Examined(_) => {}
+            Event::Declared => self.awaits_declaration = false,
+            Event::Withdrawn => self.fail("the stop of the applications was not confirmed"),
             Event::TimedOut => {
                 self.found.blockers.extend(attendance.clients().cloned());
-                self.fail("the applications have not stopped before the timeout");
+                self.fail(match self.awaits_declaration {
+                    true => "the stop of the applications was not confirmed before the timeout",
+                    false => "the applications have not stopped before the timeout",
+                });
             }
         }
     }
@@ -117,7 +137,11 @@ impl<'a> Machine<'a> {
         if !self.request.mode.waits() || !self.found.is_in_use(self.request) {
             return None;
         }
-        self.futile_passes += u32::from(attendance.awaited().is_empty());
+        if attendance.awaited().is_empty() {
+            self.futile_passes += 1;
+        } else {
+            self.has_returned = true;
+        }
         (self.futile_passes < LAST_PASSES_MAX).then_some(Phase::Ready)
     }
 

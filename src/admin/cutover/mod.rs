@@ -95,6 +95,7 @@ fn answer(run: &Run<'_>, request: Request<'_>, machine: &Machine<'_>) -> Cutover
             mode => mode.waits().then(|| run.was_ready()),
         },
         downtime_seconds: run.downtime().map(|time| time.as_secs_f64()),
+        stop_inferred: machine.is_stop_inferred(),
         consumers_only: request.scope == Scope::Consumers,
         dry_run: !request.mode.writes(),
         from: request.source.into(),

@@ -24,6 +24,8 @@ pub(super) enum Stop {
     Earlier,
     /// It waits until none is connected. An outage looks the same.
     Inferred,
+    /// It also waits until the operator says so.
+    Declared,
 }
 
 /// Which applications move.
@@ -69,7 +71,11 @@ pub(super) struct Request<'a> {
 
 impl Mode {
     pub(super) fn of(options: &CutoverOptions) -> Self {
-        let stop = if options.wait { Stop::Inferred } else { Stop::Earlier };
+        let stop = match (&options.stopped, options.wait) {
+            (Some(_), _) => Stop::Declared,
+            (None, true) => Stop::Inferred,
+            (None, false) => Stop::Earlier,
+        };
         match (options.rehearse, options.dry_run) {
             (true, _) => Self::Rehearse,
             (false, true) => Self::DryRun,
@@ -83,6 +89,10 @@ impl Mode {
 
     pub(super) fn waits(self) -> bool {
         matches!(self, Self::Switch { stop, .. } if stop != Stop::Earlier)
+    }
+
+    pub(super) const fn awaits_declaration(self) -> bool {
+        matches!(self, Self::Switch { stop: Stop::Declared, .. })
     }
 
     pub(super) const fn terminates(self) -> bool {

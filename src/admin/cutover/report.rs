@@ -18,6 +18,9 @@ pub struct CutoverOptions {
     pub rehearse: bool,
     /// Prepares while the applications run, sets [`CutoverProgress::ready`], and switches once they have stopped.
     pub wait: bool,
+    /// As `wait`, but the last pass also waits until this is true. Set it once you have stopped the applications,
+    /// because an outage disconnects them too. Dropping the sender before that gives NO-GO.
+    pub stopped: Option<tokio::sync::watch::Receiver<bool>>,
     /// With `wait`, the answer is NO-GO if they have not stopped within this time from the start.
     pub timeout: Option<Duration>,
     /// Moves only the selected subscriptions. The producers and the other consumers stay, and so does a replication.
@@ -70,6 +73,9 @@ pub struct Cutover {
     /// In a run that waits: from when it last saw an application to the answer.
     #[serde(default)]
     pub downtime_seconds: Option<f64>,
+    /// Only the applications' absence suggests that they have stopped. Make sure of that before you move them.
+    #[serde(default)]
+    pub stop_inferred: bool,
     /// As in the options.
     #[serde(default)]
     pub consumers_only: bool,

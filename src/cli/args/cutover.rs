@@ -14,8 +14,9 @@ use crate::config::{Location, Pulsar};
 pub(super) const EXAMPLES: &str = "\
 Examples:
   georepl cutover --from \"$WEST\" --to \"$EAST\" --match 'shop/*' --rehearse
-  georepl cutover --from \"$WEST\" --to \"$EAST\" --match 'shop/*' --wait --timeout 30m
-  georepl cutover --from \"$WEST\" --to \"$EAST\" --match 'shop/*' --wait --consumers-only --subscription billing
+  georepl cutover --from \"$WEST\" --to \"$EAST\" --match 'shop/*' --wait --confirm
+  georepl cutover --from \"$WEST\" --to \"$EAST\" --match 'shop/*' --wait --stop ./stop-applications --timeout 30m
+  georepl cutover --from \"$WEST\" --to \"$EAST\" --match 'shop/*' --wait --confirm --consumers-only --subscription billing
   georepl cutover --from \"$WEST\" --to \"$EAST\" --match 'shop/*' --terminate --yes --json";
 
 #[derive(Args)]
@@ -35,9 +36,17 @@ pub(crate) struct CutoverArgs {
     pub(crate) patterns: Vec<String>,
     #[command(flatten)]
     pub(crate) except: ExceptArg,
-    /// Prepare while the applications run, print "ready: stop the applications", and switch once they have stopped
+    /// Prepare while the applications run, print "ready: stop the applications", and switch once none is connected.
+    /// An outage disconnects them too, so add --confirm or --stop
     #[arg(long, conflicts_with = "dry_run")]
     pub(crate) wait: bool,
+    /// Switch only after you have stopped the applications and pressed Enter
+    #[arg(long, requires = "wait", conflicts_with_all = ["rehearse", "dry_run"])]
+    pub(crate) confirm: bool,
+    /// Run this shell command at "ready" to stop the applications, and switch only after it has exited with 0
+    #[arg(long, value_name = "COMMAND", value_parser = shell_command, requires = "wait")]
+    #[arg(conflicts_with_all = ["confirm", "rehearse", "dry_run"])]
+    pub(crate) stop: Option<String>,
     /// Answer NO-GO if the applications have not stopped this long after the start, such as 30m [default: never]
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, requires = "wait")]
     pub(crate) timeout: Option<Duration>,
@@ -79,6 +88,14 @@ pub(crate) struct CutoverArgs {
     pub(crate) map: MapArg,
     #[command(flatten)]
     pub(crate) output: Output,
+}
+
+/// An unset variable would give a command that stops nothing, and exits with 0.
+fn shell_command(text: &str) -> Result<String, &'static str> {
+    match text.trim() {
+        "" => Err("it is empty; give the command that stops the applications"),
+        _ => Ok(text.into()),
+    }
 }
 
 fn reason() -> impl TypedValueParser<Value = BlockerReason> {

@@ -130,7 +130,7 @@ Pulsar address.")]
     Verify(VerifyArgs),
     /// Finish a Pulsar migration, and answer GO (exit 0) or NO-GO (exit 1).
     ///
-    /// Start it with --wait, or after the applications have stopped, with or without a running
+    /// Start it with --wait --confirm, or after the applications have stopped, with or without a running
     /// replicate --follow. It copies the rest, carries the subscriptions over with their individual
     /// acknowledgements, and compares both sides. What it could not check is NO-GO. It can be
     /// interrupted and run again.

@@ -151,7 +151,7 @@ impl Connection {
                 Response::Done(report) => return Ok(report),
                 Response::Progress(progress) => {
                     spinner.show(&progress);
-                    spinner.0.suspend(|| on_progress(progress));
+                    spinner.suspend(|| on_progress(progress));
                 }
                 Response::Data(_) => return Err(Failure::failed("unexpected data frame")),
             }
@@ -201,6 +201,14 @@ impl Spinner {
         let style = ProgressStyle::with_template("{spinner} {wide_msg}");
         bar.set_style(style.expect("the template is well formed"));
         Self(bar)
+    }
+
+    pub(super) fn hidden() -> Self {
+        Self(ProgressBar::hidden())
+    }
+
+    pub(super) fn suspend(&self, print: impl FnOnce()) {
+        self.0.suspend(print);
     }
 
     pub(super) fn show(&self, progress: &Value) {

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use futures::{FutureExt, StreamExt, stream};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::super::found::Found;
@@ -25,6 +26,7 @@ impl Run<'_> {
         let mut events = stream::select_all([
             stream::repeat(()).then(|()| self.poll()).boxed(),
             stream::unfold(PASS_DELAY_MIN, |delay| self.keep_up(delay).map(Some)).boxed(),
+            stream::iter(self.options.stopped.clone()).then(declaration).boxed(),
             sleep(self.time_left()).map(|()| Event::TimedOut).into_stream().boxed(),
         ]);
         while machine.phase() == Some(Phase::Ready)
@@ -70,5 +72,12 @@ impl Run<'_> {
             progress.connections = clients.len();
             progress.connected = connected;
         });
+    }
+}
+
+async fn declaration(mut stopped: watch::Receiver<bool>) -> Event {
+    match stopped.wait_for(|is_stopped| *is_stopped).await {
+        Ok(_) => Event::Declared,
+        Err(_) => Event::Withdrawn,
     }
 }

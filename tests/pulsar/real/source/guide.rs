@@ -79,7 +79,7 @@ fn namespace_is_migrated_and_moved_back() {
     DEFAULTS.java(format!("produce west {topic} --from 5 --count 6 --batch 3"));
     route.consume(&topic, "app --count 9 --leave 2,6");
     DEFAULTS.java(format!("detach west {topic}"));
-    let said = waiting.go();
+    let said = waiting.confirm().go();
     assert!(
         said.lines().all(|line| line.len() <= 120 || line.starts_with("    georepl ")),
         "{said}"
@@ -99,7 +99,7 @@ fn namespace_is_migrated_and_moved_back() {
     DEFAULTS.java_until(format!("numbers west {topic}"), |read| {
         read.as_array().is_some_and(|it| it.contains(&12.into()))
     });
-    route.run(switch_back);
+    Waiting::start(route.bash(&format!("exec {switch_back}"))).confirm().go();
     assert_eq!(route.deliveries("west", &topic, "app"), [9, 12]);
 
     drop(following);

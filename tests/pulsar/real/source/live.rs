@@ -1,6 +1,6 @@
 //! `cutover` while the applications run.
 
-use std::io::{BufRead, BufReader, Read};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, ChildStdout, Command, Stdio};
 
 use georepl_tests::daemon::until;
@@ -18,7 +18,12 @@ pub(super) struct Waiting {
 
 impl Waiting {
     pub(super) fn start(mut command: Command) -> Self {
-        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+        let mut child = command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null())
+            .spawn()
+            .unwrap();
         let (mut output, mut said) = (BufReader::new(child.stdout.take().unwrap()), String::new());
         output.read_line(&mut said).unwrap();
         Self { child, output, said }
@@ -28,8 +33,15 @@ impl Waiting {
         self.said == "ready: stop the applications\n"
     }
 
-    /// Whether it is GO, and the output.
+    /// Presses Enter, unless it has ended.
+    pub(super) fn confirm(mut self) -> Self {
+        let _ = writeln!(self.child.stdin.take().unwrap());
+        self
+    }
+
+    /// Ends the input. Returns whether it is GO, and the output.
     pub(super) fn answer(mut self) -> (bool, String) {
+        drop(self.child.stdin.take());
         self.output.read_to_string(&mut self.said).unwrap();
         let status = self.child.wait().unwrap();
         assert!(matches!(status.code(), Some(0 | 1)), "it hung or crashed: {}", self.said);
@@ -58,7 +70,7 @@ impl Route<'_> {
         Waiting::start(self.shell.command(&self.line("cutover --wait", arguments)))
     }
 
-    fn follow_subscriptions(&self, topic: &str) -> Background {
+    pub(super) fn follow_subscriptions(&self, topic: &str) -> Background {
         let mut following =
             self.shell.spawn(&self.line("replicate", &format!("{topic} --subscriptions --follow")));
         following.says("replicating from west to east");
@@ -98,6 +110,7 @@ fn waiting_reads_an_idle_backlog_once_and_carries_what_is_acknowledged_after_rea
     let said = waiting.go();
     assert!(
         said.contains(&format!(" {} entries compared", end - 50))
+            && said.contains("1. make sure that the applications have stopped")
             && said.contains("last disconnection"),
         "{said}"
     );

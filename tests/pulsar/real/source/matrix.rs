@@ -136,9 +136,10 @@ impl<'a> Migration<'a> {
     }
 
     fn move_audit_first(&mut self) {
-        let waiting = self.route.wait(&self.route.all("--consumers-only --subscription audit"));
+        let waiting =
+            self.route.wait(&self.route.all("--confirm --consumers-only --subscription audit"));
         self.stop_consumer("west", AUDIT);
-        waiting.go();
+        waiting.confirm().go();
         // This clean-up must not reach the backlog in east.
         self.await_traffic("west");
         self.route.admin(format!("clear {} {AUDIT}", self.topic));
@@ -153,7 +154,7 @@ impl<'a> Migration<'a> {
         consumers.iter().for_each(|name| self.stop_consumer(from, name));
         self.await_traffic(from);
         self.stop_producer(from);
-        waiting.go();
+        waiting.confirm().go();
     }
 
     fn clean_up(&self, following: Background, command: &str, [source, remote]: [&str; 2]) {

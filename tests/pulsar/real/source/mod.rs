@@ -23,6 +23,7 @@ mod repeats;
 mod roles;
 mod seeded;
 mod settings;
+mod stop;
 mod unloads;
 
 use georepl_tests::daemon::until;

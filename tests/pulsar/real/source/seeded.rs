@@ -7,7 +7,8 @@
 //! order, also after an unload, and a table view has the same values. Two seeds in ten leave the last copy
 //! to `cutover`. Two others then use east for a while, and move back.
 //!
-//! Three seeds in ten use `cutover --wait` under traffic, with further events after "ready".
+//! Three seeds in ten use `cutover --wait` under traffic, with further events after "ready". Most of those
+//! confirm the stop, after restarts of an application and outages of its proxy. With `GEOREPL_WAIT`, all seeds do.
 //!
 //! Two seeds in ten go through a backup directory and a restore, and some of those through a copy of it.
 //!
@@ -605,24 +606,64 @@ impl Run<'_> {
         let busy = format!("persistent://{}/busy", self.namespace);
         self.admin(WEST, &format!("PUT {}", path(&busy)), &Value::Null);
         self.java(format!("admin west subscribe {busy} app"));
-        self.java(format!("load west {busy} --rate 5"));
-        let waiting = Waiting::start(self.shell.command(&self.line("cutover --wait")));
-        self.story.push(format!("ready: {}", waiting.is_ready()));
+        let proxy = self.java("proxy open west".into());
+        let url = proxy["broker"].as_str().unwrap();
+        self.java(format!("load {url} {busy} --rate 10 --batch-ms 250"));
+        let confirms = !self.one_in(4) || all_wait();
+        let line = self.line(if confirms { "cutover --wait --confirm" } else { "cutover --wait" });
+        let waiting = Waiting::start(self.shell.command(&line));
+        self.story.push(format!("ready: {}, confirms: {confirms}", waiting.is_ready()));
+        if confirms {
+            self.disturb(&proxy, &busy);
+        }
         self.java(format!("consume west {busy} app --count 3 --leave 1"));
         self.use_topics(1);
         let side = self.rng.usize(..2);
         self.roll_over(side, &busy);
         self.events();
-        self.java(format!("finish west {busy}"));
+        self.java(format!("finish {url} {busy}"));
         self.topics.push(Topic {
             name: busy,
             partitions: 0,
             subscriptions: vec!["app"],
             schemas: &[],
         });
-        let (is_go, said) = waiting.answer();
+        let (is_go, said) = waiting.confirm().answer();
         self.story.push(format!("georepl cutover --wait: {said}"));
         is_go
+    }
+
+    /// Leaves west without any client for a while. The consumer has to be able to subscribe each time.
+    fn disturb(&mut self, proxy: &Value, topic: &str) {
+        let (id, url) = (&proxy["id"], proxy["broker"].as_str().unwrap());
+        let listen =
+            format!("listen {url} {topic} app{}", if self.rng.bool() { " --shared" } else { "" });
+        let mut outages = [true, false, self.rng.bool()];
+        self.rng.shuffle(&mut outages);
+        for is_outage in outages {
+            self.java(listen.clone());
+            if is_outage {
+                self.java(format!("proxy {id} refuse"));
+                self.await_application(topic, 0);
+                // A rehearsal takes as long as a last pass would.
+                let is_ready = self.georepl("cutover --rehearse");
+                assert!(is_ready || !self.harm.is_empty(), "a harmless rehearsal is NOT READY");
+                self.java(format!("proxy {id} mend"));
+                self.await_application(topic, 1);
+            }
+            self.java(format!("leave {url} {topic} app"));
+            let next = self.java(format!("finish {url} {topic}"));
+            self.await_application(topic, 0);
+            self.java(format!("load {url} {topic} --from {next} --rate 10 --batch-ms 250"));
+        }
+    }
+
+    /// Until it has so many producers, and as many consumers.
+    fn await_application(&self, topic: &str, count: usize) {
+        self.site.clusters.java_until(format!("admin west stats {topic}"), |stats| {
+            let clients = [&stats["publishers"], &stats["subscriptions"]["app"]["consumers"]];
+            clients.iter().all(|it| it.as_array().is_some_and(|it| it.len() == count))
+        });
     }
 
     fn has_said(&self, words: &str) -> bool {
@@ -763,6 +804,10 @@ impl Run<'_> {
     }
 }
 
+fn all_wait() -> bool {
+    std::env::var_os("GEOREPL_WAIT").is_some()
+}
+
 /// Returns whether the migration has succeeded, or `None` if the test has failed.
 fn play(site: &Site, seed: u64) -> Option<bool> {
     let mut run = Run {
@@ -770,7 +815,7 @@ fn play(site: &Site, seed: u64) -> Option<bool> {
         rng: Rng::with_seed(seed),
         shell: Shell::new(),
         namespace: format!("public/seed{seed}"),
-        remote: if matches!(seed % 10, 0 | 9) { "backup" } else { "east" },
+        remote: if matches!(seed % 10, 0 | 9) && !all_wait() { "backup" } else { "east" },
         has_bookies: seed % 4 >= 2,
         topics: Vec::new(),
         table: None,
@@ -781,7 +826,7 @@ fn play(site: &Site, seed: u64) -> Option<bool> {
         open_transaction: None,
         harm: Vec::new(),
         story: Vec::new(),
-        waits: matches!(seed % 10, 1 | 3 | 8),
+        waits: matches!(seed % 10, 1 | 3 | 8) || all_wait(),
     };
     let played = catch_unwind(AssertUnwindSafe(|| {
         run.prepare();

@@ -1,30 +1,27 @@
 //! The `cutover` command.
 
+mod stop;
+mod waiting;
+
 use std::collections::BTreeMap;
 use std::io::{self, Write};
-use std::time::{Duration, Instant};
 
 use georepl::__private::{Finding, Remedy, counted, finding_of_blocker, group};
 use georepl::Absent;
 use georepl::admin::{BlockerReason, Cutover, PartitionEvidence, PolicyOutcome};
-use serde_json::Value;
 
+use self::stop::Stop;
 use super::connection::{Connection, with_connection};
-use super::layout::{paragraph, table};
-use super::progress_log::ProgressLog;
+use super::layout::table;
 use super::show::{self, policies};
 use super::view::View;
 use crate::cli::args::CutoverArgs;
 use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
 use crate::control::protocol::{Command, CutoverRequest, LiveFlags, Run};
-use crate::control::{ATTACH_TIMEOUT, Exit, Failure, say};
-
-/// Scripts wait for this line.
-const READY: &str = "ready: stop the applications";
+use crate::control::{ATTACH_TIMEOUT, Exit, Failure};
 
 const LINES_PER_REASON: usize = 5;
-const LIST_INTERVAL: Duration = Duration::from_secs(3);
 
 pub(super) async fn run(args: CutoverArgs, interrupt: Interrupt) -> Result<Health, Failure> {
     let CutoverArgs { from, to, topics, subscriptions, accept, forward, full, terminate, .. } =
@@ -40,6 +37,7 @@ pub(super) async fn run(args: CutoverArgs, interrupt: Interrupt) -> Result<Healt
     let from = args.bookies.apply(from, None)?;
     let (map, run) = (args.map.into(), if args.dry_run { Run::Dry } else { Run::Real });
     let moves_all = subscriptions.iter().all(|glob| glob == "*");
+    let stop = args.stop.map(Stop::Command).or_else(|| args.confirm.then(Stop::confirm));
     let request = CutoverRequest {
         to,
         map,
@@ -56,18 +54,14 @@ pub(super) async fn run(args: CutoverArgs, interrupt: Interrupt) -> Result<Healt
             wait: args.wait,
             timeout: args.timeout,
             consumers_only: args.consumers_only,
+            declares_stop: stop.is_some(),
         },
     };
     let globs = args.except.from(args.patterns);
     let command = Command::Cutover(request).matching(globs.clone());
-    let mut announcer = Announcer { is_json: args.output.json, ..Announcer::default() };
-    let exchange = async |connection: &mut Connection| {
-        if !args.wait {
-            return connection.report().await;
-        }
-        let report = connection.report_with(|progress| announcer.on_progress(&progress)).await?;
-        announcer.announce_ready(&report);
-        Ok(report)
+    let exchange = async |connection: &mut Connection| match args.wait {
+        true => waiting::report(connection, stop, args.output.json).await,
+        false => connection.report().await,
     };
     let report =
         with_connection(&from, Absent::Refuse, ATTACH_TIMEOUT, command, interrupt, exchange)
@@ -77,64 +71,6 @@ pub(super) async fn run(args: CutoverArgs, interrupt: Interrupt) -> Result<Healt
         let view = View::new(Some(&from), args.verbose).selected(&topics, &globs, partitions);
         show::wrapped(out, |out| write(out, report, &view, moves_all))
     })
-}
-
-/// Prints what an operator or a script needs to know during `--wait`.
-#[derive(Default)]
-struct Announcer {
-    is_json: bool,
-    is_ready: bool,
-    log: ProgressLog,
-    has_problem: bool,
-    /// The clients that were listed last, and when.
-    listed: Option<(Instant, Value)>,
-}
-
-impl Announcer {
-    fn on_progress(&mut self, progress: &Value) {
-        if progress["step"].is_string() {
-            self.announce_ready(progress);
-            self.announce_problem(progress["problem"].as_str());
-            self.log.update(show::progress(progress));
-            self.list_clients(&progress["connected"]);
-        }
-    }
-
-    fn announce_problem(&mut self, problem: Option<&str>) {
-        match (std::mem::replace(&mut self.has_problem, problem.is_some()), problem) {
-            (false, Some(cause)) => {
-                say(format_args!("warning: the switch cannot finish at the moment: {cause}"))
-            }
-            (true, None) => say("the switch is possible again"),
-            _ => {}
-        }
-    }
-
-    fn list_clients(&mut self, connected: &Value) {
-        let clients =
-            Vec::from_iter(connected.as_array().into_iter().flatten().filter_map(Value::as_str));
-        let is_due = self
-            .listed
-            .as_ref()
-            .is_none_or(|(time, listed)| listed != connected && time.elapsed() >= LIST_INTERVAL);
-        if is_due && !clients.is_empty() {
-            let lines =
-                Vec::from_iter(clients.iter().map(|client| paragraph(&format!("  {client}"))));
-            say(format_args!("still in use:\n{}", lines.join("\n")));
-            self.listed = Some((Instant::now(), connected.clone()));
-        }
-    }
-
-    fn announce_ready(&mut self, state: &Value) {
-        if self.is_ready || state["ready"] != true {
-            return;
-        }
-        self.is_ready = true;
-        self.log = ProgressLog::default();
-        let out: &mut dyn Write = if self.is_json { &mut io::stderr() } else { &mut io::stdout() };
-        // The switch goes on if a script has closed the pipe.
-        let _ = writeln!(out, "{READY}");
-    }
 }
 
 fn write(
@@ -266,6 +202,11 @@ fn next_steps(
 ) -> io::Result<()> {
     let Cutover { from, to, partitions, .. } = report;
     let mut steps = Vec::new();
+    if report.stop_inferred {
+        let moved = if report.consumers_only { "these consumers" } else { "the applications" };
+        steps.push(format!("make sure that {moved} have stopped on {from}: an outage disconnects them too; if they \
+             still run, stop them, and run cutover again"));
+    }
     if report.consumers_only || partitions.iter().any(|it| it.producers > 0) {
         steps.push(format!("start the consumers of these subscriptions on {to}"));
         steps.push(format!(

@@ -1,0 +1,127 @@
+//! Learns from the operator that the applications have stopped.
+
+use std::fs::File;
+use std::io::{self, IsTerminal};
+use std::os::unix::process::CommandExt;
+use std::process::{Command, ExitStatus};
+use std::thread;
+
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use tokio::sync::{mpsc, oneshot};
+
+use crate::control::protocol::Declaration;
+use crate::control::say;
+
+const PRESS_ENTER: &str =
+    "press Enter once you have stopped the applications, or Ctrl-C to call the switch off";
+
+pub(super) enum Stop {
+    /// The lines of standard input.
+    Confirm(mpsc::UnboundedReceiver<String>),
+    Command(String),
+}
+
+/// Ends a stop command that outlasts the cut-over. It could otherwise stop applications that were started again.
+struct Running {
+    /// `None` once it has exited.
+    id: Option<Pid>,
+    has_own_group: bool,
+}
+
+impl Stop {
+    pub(super) fn confirm() -> Self {
+        let (sender, lines) = mpsc::unbounded_channel();
+        // A blocking task would keep the runtime from shutting down.
+        thread::spawn(move || {
+            // A script answers once.
+            let count = if io::stdin().is_terminal() { usize::MAX } else { 1 };
+            std::iter::from_fn(read_line).take(count).try_for_each(|line| sender.send(line))
+        });
+        Self::Confirm(lines)
+    }
+
+    pub(super) const fn prompt(&self) -> &'static str {
+        match self {
+            Self::Confirm(_) => PRESS_ENTER,
+            Self::Command(_) => "waiting for the stop command",
+        }
+    }
+
+    /// Call it just before "ready" is printed.
+    pub(super) fn declaration(mut self) -> impl Future<Output = Declaration> {
+        // People press Enter while they wait.
+        if let Self::Confirm(lines) = &mut self
+            && io::stdin().is_terminal()
+        {
+            while lines.try_recv().is_ok() {}
+        }
+        async {
+            match self.wait().await {
+                Ok(()) => Declaration::Stopped,
+                Err(cause) => {
+                    say(cause);
+                    Declaration::NotConfirmed
+                }
+            }
+        }
+    }
+
+    async fn wait(self) -> Result<(), String> {
+        match self {
+            Self::Confirm(mut lines) => {
+                while let Some(line) = lines.recv().await {
+                    if ["", "y", "yes"].contains(&&*line.trim().to_lowercase()) {
+                        return Ok(());
+                    }
+                    say(format_args!("only an empty line confirms; {PRESS_ENTER}"));
+                }
+                Err("the input has ended without a confirmation; in a script, use --stop COMMAND"
+                    .into())
+            }
+            Self::Command(line) => match run(&line).await {
+                Ok(status) if status.success() => Ok(()),
+                Ok(status) => Err(format!(
+                    "the stop command has failed ({status}); check which applications still run"
+                )),
+                Err(error) => Err(format!("cannot run the stop command: {error}")),
+            },
+        }
+    }
+}
+
+/// `None` at the end of the input, also inside a line.
+fn read_line() -> Option<String> {
+    let mut line = String::new();
+    io::stdin().read_line(&mut line).ok()?;
+    line.ends_with('\n').then_some(line)
+}
+
+async fn run(line: &str) -> io::Result<ExitStatus> {
+    let mut command = Command::new("/bin/sh");
+    // Standard output has the report.
+    command.args(["-c", line]).stdout(io::stderr());
+    // Only a terminal's foreground group can ask for a password.
+    let has_own_group = File::open("/dev/tty").is_err();
+    if has_own_group {
+        command.process_group(0);
+    }
+    let mut child = command.spawn()?;
+    let mut running = Running { id: Some(Pid::from_child(&child)), has_own_group };
+    let (sender, exited) = oneshot::channel();
+    thread::spawn(move || sender.send(child.wait()));
+    let status = exited.await.map_err(io::Error::other)?;
+    running.id.take();
+    status
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let Some(id) = self.id else { return };
+        let kill = if self.has_own_group { kill_process_group } else { kill_process };
+        // It may have just exited.
+        let _ = kill(id, Signal::TERM);
+        say(
+            "the stop command has not finished, and has got SIGTERM; check which applications still run",
+        );
+    }
+}
