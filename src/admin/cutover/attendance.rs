@@ -3,12 +3,16 @@
 //! An unload also leaves a topic without clients. They come back with a delay that doubles, so they get as much time
 //! again as they may have been away.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::facts::{Load, Survey};
+use super::growth::{Growth, QUIET_MAX, QUIET_MIN};
+use super::mode::Request;
 use super::report::Blocker;
+use super::verdict::{applications, growing};
 
 /// The longest delay of Pulsar's clients.
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
@@ -16,12 +20,12 @@ const RECONNECTION: Duration = Duration::from_secs(2);
 /// A broker disconnects the clients up to this long before an unload shows.
 const CLOSING: Duration = Duration::from_secs(10);
 
-/// The partitions that have had an application.
 #[derive(Clone, Default)]
-pub(super) struct Attendance(BTreeMap<String, Presence>);
-
-/// The open ledger's ID, and the entries since the broker loaded the topic.
-type Load = (u64, u64);
+pub(super) struct Attendance {
+    /// The partitions that have had a connected application.
+    present: BTreeMap<String, Presence>,
+    growth: BTreeMap<String, Growth>,
+}
 
 #[derive(Clone)]
 struct Presence {
@@ -36,14 +40,31 @@ struct Presence {
 }
 
 impl Attendance {
-    /// Returns whether an application may be about to reconnect.
+    /// Adds to a survey what only the earlier ones show.
     pub(super) fn on_survey(
         &mut self,
         topic: &str,
         now: Instant,
-        load: Load,
-        clients: Vec<Blocker>,
-    ) -> bool {
+        survey: &mut Survey,
+        request: Request<'_>,
+    ) {
+        if !request.mode.waits() {
+            return;
+        }
+        let mut clients = applications(topic, survey, request);
+        clients.retain(|it| !request.accepts(it.reason));
+        survey.may_reconnect = self.on_clients(topic, now, survey.load, clients);
+        if request.awaits_producers() {
+            let quiet_max = if request.mode.awaits_declaration() { QUIET_MIN } else { QUIET_MAX };
+            let end = survey.state.end;
+            let growth = self.growth.entry(topic.into()).or_insert_with(|| Growth::new(end));
+            growth.on_survey(now, end, survey.has_producer(), quiet_max);
+            survey.is_growing = growth.is_in_use;
+        }
+    }
+
+    /// Returns whether an application may be about to reconnect.
+    fn on_clients(&mut self, topic: &str, now: Instant, load: Load, clients: Vec<Blocker>) -> bool {
         let mut new = Presence {
             expected: clients.len(),
             clients,
@@ -52,7 +73,7 @@ impl Attendance {
             seen: now,
             expected_until: now,
         };
-        match self.0.get(topic) {
+        match self.present.get(topic) {
             None if new.clients.is_empty() => return false,
             None => {}
             Some(old) => {
@@ -73,25 +94,32 @@ impl Attendance {
             }
         }
         let may_reconnect = new.expected_until > now;
-        self.0.insert(topic.into(), new);
+        self.present.insert(topic.into(), new);
         may_reconnect
     }
 
     /// The partitions whose last survey does not show that their applications have stopped.
     pub(super) fn awaited(&self) -> Vec<String> {
         let awaited = self
-            .0
+            .present
             .iter()
             .filter(|(_, it)| !it.clients.is_empty() || it.expected_until > it.surveyed);
-        awaited.map(|(topic, _)| topic.clone()).collect()
+        let topics = BTreeSet::from_iter(awaited.map(|(topic, _)| topic).chain(self.growing()));
+        topics.into_iter().cloned().collect()
     }
 
-    pub(super) fn clients(&self) -> impl Iterator<Item = &Blocker> {
-        self.0.values().flat_map(|it| &it.clients)
+    pub(super) fn clients(&self) -> impl Iterator<Item = Blocker> {
+        let connected = self.present.values().flat_map(|it| it.clients.iter().cloned());
+        connected.chain(self.growing().map(|topic| growing(topic)))
+    }
+
+    fn growing(&self) -> impl Iterator<Item = &String> {
+        self.growth.iter().filter(|(_, it)| it.is_in_use).map(|(topic, _)| topic)
     }
 
     pub(super) fn last_seen(&self) -> Option<Instant> {
-        self.0.values().map(|it| it.seen).max()
+        let grown = self.growth.values().filter_map(|it| it.grown);
+        self.present.values().map(|it| it.seen).chain(grown).max()
     }
 }
 
@@ -103,14 +131,14 @@ mod tests {
     /// A producer is there at second 0, and at none of these surveys.
     fn is_awaited_after(surveys: &[(u64, Load)]) -> bool {
         let (mut attendance, start) = (Attendance::default(), Instant::now());
-        attendance.on_survey(
+        attendance.on_clients(
             "t",
             start,
             (7, 100),
             vec![Blocker::new(BlockerReason::ProducerConnected, None, "p")],
         );
         for &(second, load) in surveys {
-            attendance.on_survey("t", start + Duration::from_secs(second), load, Vec::new());
+            attendance.on_clients("t", start + Duration::from_secs(second), load, Vec::new());
         }
         assert_eq!(attendance.last_seen(), Some(start));
         attendance.awaited() == ["t"]
@@ -124,7 +152,7 @@ mod tests {
             {
                 let clients =
                     vec![Blocker::new(BlockerReason::ProducerConnected, None, "p"); clients];
-                attendance.on_survey(
+                attendance.on_clients(
                     "t",
                     start + Duration::from_secs(second),
                     (ledger, 0),

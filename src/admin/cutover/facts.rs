@@ -102,7 +102,13 @@ pub(super) struct Survey {
     pub(super) usage: BTreeMap<String, Usage>,
     /// An unload has just disconnected its applications.
     pub(super) may_reconnect: bool,
+    /// It has recently got messages while no producer was connected.
+    pub(super) is_growing: bool,
+    pub(super) load: Load,
 }
+
+/// The open ledger's ID, and the entries since the broker loaded the topic.
+pub(super) type Load = (u64, u64);
 
 /// What an application can change at the source.
 #[derive(Clone, Default)]
@@ -278,6 +284,14 @@ impl Facts {
     /// Whether the replication has passed every entry that the source had when it was surveyed.
     pub(super) fn is_copied(&self) -> bool {
         self.anchor().is_some_and(|it| self.survey().state.is_replicated(it.place, it.backlog))
+    }
+}
+
+impl Survey {
+    /// Whether anything is known that adds entries.
+    pub(super) const fn has_producer(&self) -> bool {
+        let Clients { producers, inbound, transactions, .. } = &self.clients;
+        !producers.is_empty() || !inbound.is_empty() || *transactions > 0
     }
 }
 

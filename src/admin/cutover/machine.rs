@@ -1,9 +1,9 @@
 //! Chooses the phase of a cut-over. It does no I/O.
 //!
 //! ```text
-//! Preparing → Ready → LastPass → Confirming → Releasing → Terminating → Recording
-//!               ↑                     │                        │
-//!               └─────────────────────┴── still in use ────────┘
+//! Preparing → Observing → Ready → LastPass → Confirming → Releasing → Terminating → Recording
+//!                           ↑                     │                        │
+//!                           └─────────────────────┴── still in use ────────┘
 //! ```
 //!
 //! Any other blocker ends the run. A run that does not wait starts at `LastPass`.
@@ -87,6 +87,7 @@ impl<'a> Machine<'a> {
             _ if !self.found.is_clear(self.request, phase) => self.after_blocker(attendance),
             _ if phase == self.request.mode.last_phase() => None,
             Phase::Preparing => Some(self.after_preparation(time)),
+            Phase::Observing => Some(Phase::Ready),
             Phase::Confirming => Some(self.after_confirmation()),
             Phase::Releasing if self.request.mode.terminates() => Some(Phase::Terminating),
             Phase::Releasing | Phase::Terminating => Some(Phase::Recording),
@@ -110,7 +111,7 @@ impl<'a> Machine<'a> {
             Event::Declared => self.awaits_declaration = false,
             Event::Withdrawn => self.fail("the stop of the applications was not confirmed"),
             Event::TimedOut => {
-                self.found.blockers.extend(attendance.clients().cloned());
+                self.found.blockers.extend(attendance.clients());
                 self.fail(match self.awaits_declaration {
                     true => "the stop of the applications was not confirmed before the timeout",
                     false => "the applications have not stopped before the timeout",
@@ -122,7 +123,8 @@ impl<'a> Machine<'a> {
     /// Repeats the pass while that shortens it.
     fn after_preparation(&mut self, time: Duration) -> Phase {
         let previous = std::mem::replace(&mut self.previous_pass, time);
-        if time < SHORT_PASS || time > previous / 2 { Phase::Ready } else { Phase::Preparing }
+        let is_final = !self.request.mode.waits() || time < SHORT_PASS || time > previous / 2;
+        if is_final { Phase::Observing } else { Phase::Preparing }
     }
 
     fn after_confirmation(&mut self) -> Phase {

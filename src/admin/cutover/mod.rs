@@ -4,6 +4,7 @@ mod attendance;
 mod driver;
 mod facts;
 mod found;
+mod growth;
 mod implied;
 mod machine;
 mod mode;

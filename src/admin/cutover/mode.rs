@@ -41,6 +41,8 @@ pub(super) enum Scope {
 pub(super) enum Phase {
     /// Examines everything while the applications run.
     Preparing,
+    /// Surveys the source once more, to see whether it grows and how fast it responds.
+    Observing,
     /// Waits for their stop, and keeps up with them.
     Ready,
     /// Examines everything after their stop.
@@ -106,7 +108,7 @@ impl Mode {
     /// A positive answer needs every check up to this phase.
     pub(super) const fn last_phase(self) -> Phase {
         match self {
-            Self::Rehearse => Phase::Preparing,
+            Self::Rehearse => Phase::Observing,
             Self::DryRun => Phase::Confirming,
             Self::Switch { .. } => Phase::Recording,
         }
@@ -116,6 +118,13 @@ impl Mode {
 impl Request<'_> {
     pub(super) fn accepts(self, reason: BlockerReason) -> bool {
         self.accepted.contains(&reason)
+    }
+
+    /// Whether the run waits until nothing is published any more.
+    pub(super) fn awaits_producers(self) -> bool {
+        let may_grow = self.accepts(BlockerReason::ProducerConnected)
+            || self.accepts(BlockerReason::SourceMoved);
+        self.mode.waits() && self.scope == Scope::All && !may_grow
     }
 
     /// A clean-up of the source looks like consumption, so only the same kind of move with the

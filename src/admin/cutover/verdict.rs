@@ -116,6 +116,11 @@ pub(super) fn applications(topic: &str, survey: &Survey, request: Request<'_>) -
     found
 }
 
+pub(super) fn growing(topic: &str) -> Blocker {
+    let detail = "it grows without a connected producer, as with a scheduled job";
+    Blocker::new(Reason::SourceMoved, Some(topic), detail)
+}
+
 /// One client stands for those of its host. `Clients` has each as `NAME at HOST:PORT`.
 fn host(client: &str) -> &str {
     let address = client.rsplit(' ').next().unwrap_or(client);
@@ -152,6 +157,9 @@ impl Judge<'_> {
         }
         for blocker in applications(&self.facts.topic, survey, self.request) {
             self.await_stop(blocker);
+        }
+        if survey.is_growing {
+            self.await_stop(growing(&self.facts.topic));
         }
         if survey.may_reconnect {
             let detail = "it was unloaded, and its applications may connect again";

@@ -2,6 +2,7 @@
 
 mod catch_up;
 mod comparison;
+mod observation;
 mod pass;
 mod run;
 mod selection;
@@ -27,6 +28,7 @@ impl Run<'_> {
             let (found, start) = (&mut machine.found, Instant::now());
             let result = match phase {
                 Phase::Preparing => self.prepare(found).await,
+                Phase::Observing => self.observe(found).boxed().await,
                 Phase::Ready => {
                     self.wait(machine).boxed().await;
                     continue;

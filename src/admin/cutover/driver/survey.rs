@@ -7,7 +7,6 @@ use tokio::time::Instant;
 
 use super::super::facts::{Facts, RemoteSurvey, RemoteTopic, SourceState, Survey};
 use super::super::mode::{Scope, selects};
-use super::super::verdict::applications;
 use super::run::Run;
 use crate::error::Error;
 
@@ -45,16 +44,11 @@ impl Run<'_> {
                 clients,
                 state: self.state(positions, baseline),
                 usage: positions.usage(),
+                load: positions.load(),
                 ..survey
             };
         }
-        if self.request.mode.waits() {
-            let mut clients = applications(topic, &survey, self.request);
-            clients.retain(|it| !self.request.accepts(it.reason));
-            let load = found.as_ref().map(Positions::load).unwrap_or_default();
-            survey.may_reconnect =
-                self.attendance.lock().on_survey(topic, Instant::now(), load, clients);
-        }
+        self.attendance.lock().on_survey(topic, Instant::now(), &mut survey, self.request);
         Ok((survey, found))
     }
 

@@ -10,7 +10,6 @@ use tokio::time::{Instant, sleep};
 use super::super::found::Found;
 use super::super::machine::{Event, Machine};
 use super::super::mode::Phase;
-use super::super::report::Blocker;
 use super::run::Run;
 use crate::admin::CONCURRENT_TOPICS;
 use crate::finding::group;
@@ -66,7 +65,7 @@ impl Run<'_> {
     }
 
     fn show_clients(&self) {
-        let clients = Vec::from_iter(self.attendance.lock().clients().map(Blocker::finding));
+        let clients = Vec::from_iter(self.attendance.lock().clients().map(|it| it.finding()));
         let connected = group(&clients).iter().flat_map(|it| it.lines(SHOWN_CLIENTS)).collect();
         self.options.progress.send_modify(|progress| {
             progress.connections = clients.len();

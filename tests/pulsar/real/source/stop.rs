@@ -1,7 +1,9 @@
 //! How `cutover --wait` learns that the applications have stopped, and what it does until then.
 
 use std::process::Output;
+use std::sync::atomic::{AtomicBool, Ordering};
 
+use georepl_tests::daemon::until;
 use serde_json::Value;
 
 use super::Route;
@@ -33,4 +35,24 @@ fn only_enter_or_a_successful_command_declares_the_stop() {
     assert!(route.shell.0.path().join("stopped").exists());
     assert!(route.show("east", &topic, "properties").to_string().contains("georepl"));
     assert_eq!(route.deliveries("east", &topic, "app"), [1, 4, 5]);
+}
+
+#[test]
+fn topic_that_grows_without_a_connected_producer_is_in_use() {
+    let route = Route::new(&SHARED);
+    let (topic, other) = (route.with_holes(), route.topic("other"));
+    SHARED.java(format!("connect west {other}"));
+    let mut waiting = route.shell.spawn(&route.line("cutover --wait", &format!("{topic} {other}")));
+    let is_named = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            until("the job to be named", || {
+                route.produce(&topic, 6..7);
+                is_named.load(Ordering::Relaxed).then_some(())
+            });
+        });
+        waiting.says("it grows without a connected producer");
+        is_named.store(true, Ordering::Relaxed);
+    });
+    SHARED.java(format!("detach west {other}"));
 }
