@@ -1,7 +1,9 @@
 //! Chooses the next step for one partition. It does no I/O.
 
+use georepl_replicator::pulsar::__private::Applications;
+
 use super::facts::{Facts, Pass, RemoteTopic};
-use super::mode::{Phase, Request};
+use super::mode::{Mode, Phase, Request, Stop};
 use super::report::BlockerReason::{Differs, ProducerConnected, WouldLose};
 use super::step::{Check, Step};
 use super::verdict::decide;
@@ -86,6 +88,17 @@ pub(super) fn compacts(facts: &Facts, request: Request<'_>) -> bool {
         && request.mode.writes()
         && facts.pass == Pass::Last
         && is_at_rest(facts, request)
+}
+
+/// It decides whether a handover may lock an application out.
+pub(super) const fn applications(pass: Pass, mode: Mode) -> Applications {
+    match (pass, mode) {
+        (Pass::Live, _) => Applications::Running,
+        (Pass::Last, Mode::Switch { stop: Stop::Earlier | Stop::Declared, .. }) => {
+            Applications::Stopped
+        }
+        (Pass::Last, _) => Applications::Absent,
+    }
 }
 
 fn need(step: Step, facts: &Facts, request: Request<'_>, phase: Phase) -> Need {

@@ -1,34 +1,34 @@
 //! Reads and carries the acknowledgements of a part of a batch.
 //!
-//! Only a delivery shows them, so georepl receives a backlog without acknowledging it. It does that
-//! as an Exclusive consumer, which gets delayed messages at once, has no limit of unacknowledged
-//! messages, and raises no redelivery count.
+//! Only a delivery shows them, so georepl receives a backlog without acknowledging it.
 
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
-use std::time::Duration;
 
 use georepl_cursor::Place;
-use georepl_storage::Mailbox;
-use tokio::time::{Instant, timeout};
 
+use super::delivery::{Delivery, PREFETCH, receive};
+use super::guest::{self, Received};
 use super::runs::plus;
 use super::topic::Topic;
-use crate::message::Frame;
 use crate::pulsar::PulsarError;
-use crate::pulsar::client::admin::{InternalStats, Policy, SubscriptionStats};
+use crate::pulsar::client::admin::{Policy, SubscriptionStats};
 use crate::pulsar::client::broker_text::Phrase;
-use crate::pulsar::client::connection::Heard;
 use crate::pulsar::client::consumer::{EXCLUSIVE, FAILOVER, KEY_SHARED, SHARED, Subscribe};
-use crate::pulsar::client::ledgers::{ORIGIN, id_before, place_after};
-use crate::pulsar::read::reader::{THROTTLED, throttled_time};
-use crate::pulsar::source::Batch;
-use crate::pulsar::wire::{AckSet, ServerError};
+use crate::pulsar::client::ledgers::{ORIGIN, id_before};
+use crate::pulsar::wire::AckSet;
 
-/// The default receiver queue of Pulsar's clients, in messages.
-const PREFETCH: u32 = 1_000;
-const QUIET: Duration = Duration::from_secs(1);
+/// What is known of the applications at the source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Applications {
+    /// georepl locks none out, and carries no individual or batch acknowledgements.
+    Running,
+    /// They may return. georepl locks them out only where Pulsar shows a backlog in no other way.
+    Absent,
+    /// The operator has stopped them.
+    Stopped,
+}
 
 /// The open messages of the partly acknowledged batches, by the place after each.
 pub(super) type Parts = BTreeMap<Place, AckSet>;
@@ -41,6 +41,9 @@ pub(super) struct Backlog<'a> {
     /// Set if its position at the source is in the compacted history.
     pub(super) history_end: Option<Place>,
     pub(super) inspection: Option<Inspection>,
+    pub(super) applications: Applications,
+    /// All of it was published since the source's broker loaded the topic.
+    pub(super) is_new: bool,
 }
 
 /// An earlier read of a source's whole backlog. It holds until a consumer asks for messages.
@@ -74,7 +77,7 @@ impl Backlog<'_> {
     /// application is consuming there.
     pub(super) async fn read_source(&self, source: &Topic) -> Result<Option<Parts>, PulsarError> {
         let Some(stats) = self.unused(source).await? else { return Ok(None) };
-        let originals = self.read_originals(source, &stats).await?;
+        let Some(originals) = self.read_originals(source, &stats).await? else { return Ok(None) };
         let mut copies = Parts::new();
         for (remote, source) in &self.runs {
             for (end, open) in originals.range(plus(source.start, 1)..=source.end) {
@@ -84,7 +87,8 @@ impl Backlog<'_> {
         Ok(Some(copies))
     }
 
-    /// Reads the source's backlog ahead of the switch. `None` if a consumer has asked for messages after `flow_ms`.
+    /// Reads the source's backlog ahead of the switch. `None` if a consumer has asked for messages after `flow_ms`,
+    /// or could not connect during the read.
     pub(super) async fn inspect(
         &self,
         source: &Topic,
@@ -94,12 +98,14 @@ impl Backlog<'_> {
         let Some(stats) = self.unused(source).await?.filter(|it| it.flow_ms == flow_ms) else {
             return Ok(None);
         };
-        let partial_end =
-            self.read_originals(source, &stats).await?.into_keys().next_back().unwrap_or(ORIGIN);
-        let after = self.unused(source).await?.filter(|it| it.flow_ms > 0);
+        let Some(originals) = self.read_originals(source, &stats).await? else { return Ok(None) };
+        let partial_end = originals.into_keys().next_back().unwrap_or(ORIGIN);
+        // georepl itself has asked for messages, unless there was nothing to read.
+        let has_read = self.unread_end(flow_ms) > ORIGIN;
+        let after = self.unused(source).await?.filter(|it| has_read || it.flow_ms == flow_ms);
         let mut remote_flow_ms = None;
         if partial_end == ORIGIN && self.read_remote(remote, &Parts::new()).await?.is_empty() {
-            remote_flow_ms = self.flow_ms(remote).await?;
+            remote_flow_ms = self.flow_ms(remote).await?.filter(|time| *time > 0);
         }
         Ok(after.map(|stats| Inspection { flow_ms: stats.flow_ms, partial_end, remote_flow_ms }))
     }
@@ -110,18 +116,39 @@ impl Backlog<'_> {
         source: &Topic,
         remote: &Topic,
     ) -> Result<bool, PulsarError> {
-        let Some(Inspection { flow_ms, remote_flow_ms: Some(remote_flow_ms), .. }) =
-            self.inspection
-        else {
+        let Some(Inspection { remote_flow_ms: Some(remote_flow_ms), .. }) = self.inspection else {
             return Ok(false);
         };
-        Ok(self.flow_ms(source).await? == Some(flow_ms)
+        Ok(self.flow_ms(source).await?.is_some_and(|time| self.unread_end(time) == ORIGIN)
             && self.flow_ms(remote).await? == Some(remote_flow_ms))
     }
 
     async fn flow_ms(&self, topic: &Topic) -> Result<Option<u64>, PulsarError> {
         let stats = topic.stats().await?;
-        Ok(stats.subscriptions.get(self.name).map(|it| it.flow_ms).filter(|time| *time > 0))
+        Ok(stats.subscriptions.get(self.name).map(|it| it.flow_ms))
+    }
+
+    /// The source has no partly acknowledged batch after this place, if a consumer has last asked for messages
+    /// at `flow_ms`. An unload resets that to 0.
+    pub(super) fn unread_end(&self, flow_ms: u64) -> Place {
+        let end = self
+            .runs
+            .iter()
+            .map(|(_, source)| source.end)
+            .chain(self.history_end)
+            .max()
+            .unwrap_or(ORIGIN);
+        match self.inspection {
+            _ if flow_ms == 0 && self.is_new => ORIGIN,
+            Some(it) if flow_ms > 0 && it.flow_ms == flow_ms => end.min(it.partial_end),
+            _ => end,
+        }
+    }
+
+    /// The source's entries before a place.
+    pub(super) fn before(&self, end: Place) -> Vec<Range<Place>> {
+        let earlier = self.runs.iter().filter(|(_, run)| run.start < end);
+        earlier.map(|(_, run)| run.start..run.end.min(end)).collect()
     }
 
     /// `None` if an application is consuming. Fails if georepl must not receive the backlog.
@@ -138,18 +165,36 @@ impl Backlog<'_> {
         Ok(stats.consumers.iter().all(|consumer| consumer.is_georepl).then_some(stats))
     }
 
+    /// `None` if an application has connected, or must be able to.
     async fn read_originals(
         &self,
         source: &Topic,
         stats: &SubscriptionStats,
+    ) -> Result<Option<Parts>, PulsarError> {
+        let end = self.unread_end(stats.flow_ms);
+        if end == ORIGIN || source.keeps_partial_acks().await? == Some(false) {
+            return Ok(Some(Parts::new()));
+        }
+        let may_join = self.applications != Applications::Stopped && self.history_end.is_none();
+        if let Some(sub_type) = stats.joinable_type().filter(|_| may_join) {
+            match Box::pin(guest::receive(source, self.name, sub_type, self.before(end))).await? {
+                Received::All(parts) => return Ok(Some(parts)),
+                Received::InUse => return Ok(None),
+                Received::Incomplete => {}
+            }
+        }
+        if self.applications == Applications::Running {
+            return Ok(None);
+        }
+        self.read_exclusively(source, stats, end).await.map(Some)
+    }
+
+    async fn read_exclusively(
+        &self,
+        source: &Topic,
+        stats: &SubscriptionStats,
+        end: Place,
     ) -> Result<Parts, PulsarError> {
-        if source.keeps_partial_acks().await? == Some(false) {
-            return Ok(Parts::new());
-        }
-        let mut end = self.runs.iter().map(|(_, source)| source.end).max().unwrap_or(ORIGIN);
-        if let Some(inspection) = self.inspection.filter(|it| it.flow_ms == stats.flow_ms) {
-            end = end.min(inspection.partial_end);
-        }
         let mut originals = self.read_history(source).await?;
         let visit = |delivery: Delivery| {
             originals.extend(delivery.open.map(|open| (delivery.end, open)));
@@ -158,8 +203,10 @@ impl Backlog<'_> {
         if end > self.history_end.unwrap_or(ORIGIN) {
             receive(source, Subscribe::durable(&source.name, self.name), end, visit).await?;
             // The stats show the last consumer's type.
-            if stats.is_shared {
-                source.attach(self.name).await?.leave().await?;
+            if let Some(own) = stats.sub_type.filter(|it| *it != EXCLUSIVE) {
+                let types = [own, SHARED, FAILOVER, KEY_SHARED, EXCLUSIVE];
+                let subscribe = Subscribe::durable(&source.name, self.name);
+                source.attach_as(subscribe, &types, &Arc::default()).await?.leave().await?;
             }
         }
         Ok(originals)
@@ -271,143 +318,6 @@ fn has_more(open: Option<&AckSet>, other: &AckSet) -> bool {
     words.iter().zip(others).any(|(word, other)| word & !other != 0)
 }
 
-struct Delivery {
-    /// The place after the entry.
-    end: Place,
-    messages: u32,
-    open: Option<AckSet>,
-    frame: Option<Frame>,
-}
-
-impl Delivery {
-    /// A copy of the compacted history has no placeholders for superseded messages.
-    fn open_in_copy(&self) -> Option<AckSet> {
-        let open = self.open.as_ref()?;
-        let parse = |frame: &Frame| Batch::parse(&frame.metadata().ok()?, &frame.payload());
-        match self.frame.as_ref().and_then(parse) {
-            Some(Batch(kept)) => renumber(open, &Vec::from_iter(kept.iter().map(|it| it.index))),
-            None => Some(open.clone()),
-        }
-    }
-}
-
-/// The open messages of a batch that has only the `kept` indexes. `None` if all are open.
-fn renumber(open: &AckSet, kept: &[usize]) -> Option<AckSet> {
-    let is_open =
-        |index: usize| open.0.get(index / 64).is_some_and(|word| word >> (index % 64) & 1 == 1);
-    let mut indexes = Vec::from_iter((0..kept.len()).filter(|new| is_open(kept[*new])));
-    if indexes.len() == kept.len() {
-        return None;
-    }
-    // Only a placeholder keeps the original in the backlog. An index past the end does that for the copy.
-    if indexes.is_empty() {
-        indexes.push(kept.len());
-    }
-    let mut words = vec![0; kept.len() / 64 + 1];
-    for index in indexes {
-        words[index / 64] |= 1 << (index % 64);
-    }
-    Some(AckSet(words))
-}
-
-/// Visits a subscription's backlog up to `end`.
-async fn receive(
-    topic: &Topic,
-    subscribe: Subscribe<'_>,
-    mut end: Place,
-    mut visit: impl FnMut(Delivery) -> ControlFlow<()>,
-) -> Result<(), PulsarError> {
-    let _turn = topic.cluster.scans.acquire().await;
-    let mailbox = Arc::new(Mailbox::new());
-    let Subscribe { name, read_compacted, .. } = subscribe;
-    let types: &[i32] = if read_compacted {
-        &[EXCLUSIVE, FAILOVER]
-    } else {
-        &[EXCLUSIVE, FAILOVER, SHARED, KEY_SHARED]
-    };
-    let seat = topic.attach_as(subscribe, types, &mailbox).await?;
-    if read_compacted {
-        // Compaction may have removed the last entries.
-        let (last, mark_delete) = seat.positions().await?;
-        if !last.is_entry() || mark_delete >= Some(last) {
-            return seat.leave().await;
-        }
-        end = end.min(place_after(last));
-    }
-    let address = seat.connection.route().address.clone();
-    let mut news = Vec::new();
-    let mut heard_at = Instant::now();
-    let mut is_dispatched = false;
-    let (mut received, mut reached) = (0, ORIGIN);
-    seat.flow(PREFETCH);
-    loop {
-        if timeout(QUIET, mailbox.recv_into(&mut news)).await.is_err() {
-            // The response follows whatever the broker has sent before it.
-            seat.positions().await?;
-            mailbox.take_into(&mut news);
-        }
-        if news.is_empty() && is_dispatched {
-            return seat.leave().await;
-        }
-        if news.is_empty() {
-            is_dispatched = has_dispatched(topic, name, reached..end, read_compacted).await?;
-            let longest = topic.cluster.config.request_timeout + throttled_time(received);
-            if !is_dispatched && heard_at.elapsed() >= longest {
-                return Err(PulsarError::link(&address, THROTTLED));
-            }
-            continue;
-        }
-        heard_at = Instant::now();
-        let mut permits = 0_u32;
-        for heard in news.drain(..) {
-            let Heard::Message(id, entry, open) = heard else {
-                return Err(PulsarError::link(&address, "the broker closed the consumer"));
-            };
-            let frame = Frame::parse(entry).ok();
-            let messages =
-                frame.as_ref().and_then(|it| Some(it.facts().ok()?.messages())).unwrap_or(1);
-            received += u64::from(messages);
-            reached = place_after(id);
-            let delivery =
-                Delivery { end: place_after(id), messages, open: open.map(|open| *open), frame };
-            if visit(delivery).is_break() || place_after(id) >= end {
-                return seat.leave().await;
-            }
-            permits = permits.saturating_add(messages);
-        }
-        seat.flow(permits.max(1));
-    }
-}
-
-/// Whether a silent broker has nothing to send of the `rest`, as when its last entry has expired. The
-/// read position alone does not show that, because a busy broker sends late.
-async fn has_dispatched(
-    topic: &Topic,
-    name: &str,
-    rest: Range<Place>,
-    read_compacted: bool,
-) -> Result<bool, PulsarError> {
-    // A broker skips superseded and delayed messages without acknowledging them.
-    let mut may_skip = read_compacted;
-    if let Some(stats) = topic.stats().await?.subscriptions.get(name) {
-        if stats.consumers.len() > 1 {
-            let message = "another consumer is connected".into();
-            return Err(PulsarError::Server { code: ServerError::ConsumerBusy, message });
-        }
-        may_skip |= stats.is_shared;
-        // The topic allows only shared subscriptions, and no consumer can have received more.
-        if stats.is_blocked() {
-            return Ok(true);
-        }
-    }
-    let InternalStats { cursors, ledgers, .. } = topic.internal_stats().await?;
-    let Some(cursor) = cursors.get(name) else { return Ok(false) };
-    let has_read = cursor.read_position.is_some_and(|next| Place::before(next) >= rest.end);
-    let is_acked =
-        cursor.acked.count(&ledgers, rest.start, rest.end) >= ledgers.count(rest.start, rest.end);
-    Ok(has_read && (is_acked || may_skip || topic.has_pending_acks(name).await?))
-}
-
 #[cfg(test)]
 mod tests {
     use georepl_storage::LedgerId;
@@ -422,6 +332,8 @@ mod tests {
             runs: vec![(at(9, 0), at(3, 5)..at(3, 8))],
             history_end: None,
             inspection: None,
+            applications: Applications::Stopped,
+            is_new: false,
         };
         let parts =
             |open: Option<&[i64]>| Parts::from_iter(open.map(|it| (at(9, 2), AckSet(it.into()))));

@@ -6,7 +6,7 @@ use georepl_cursor::Place;
 
 use super::arrival::{Arrival, End};
 use super::audit::Audit;
-use super::batches::{Backlog, Inspection, Parts};
+use super::batches::{Applications, Backlog, Inspection, Parts};
 use super::foreign::FirstSync;
 use super::limits;
 use super::machine::Machine;
@@ -78,8 +78,9 @@ pub(super) struct LastSync<'a> {
     /// The source had the remote's messages before this place when its positions were read.
     pub(super) sent_back: Option<Place>,
     pub(super) is_read_only: bool,
-    /// The applications may still be running, so nothing final is done.
-    pub(super) is_live: bool,
+    pub(super) applications: Applications,
+    /// Set in a cut-over.
+    pub(super) positions: Option<&'a Positions>,
     pub(super) readings: Readings,
 }
 
@@ -131,7 +132,7 @@ impl LastSync<'_> {
             }
             let mut settled = self.count(name, machine, positions, census);
             settled.exceeded_limit = exceeded_limits.remove(name);
-            if self.is_live {
+            if self.applications == Applications::Running {
                 if !in_use.contains(name) {
                     settled.exceeded_limit = self.exceeded_limit(&positions.acked[name]).await?;
                 }
@@ -172,7 +173,7 @@ impl LastSync<'_> {
         backlog.is_untouched(&source.using(here), &self.remote.using(there)).await
     }
 
-    /// Reads the long backlogs without a consumer.
+    /// Reads the long backlogs without a consumer, where that locks no application out.
     pub(super) async fn inspect(
         &self,
         positions: &Positions,
@@ -283,7 +284,7 @@ impl LastSync<'_> {
         others.extend(census.foreign.ranges());
         let matched = self.audits.get(name).map_or(0, |audit| audit.matched);
         settled.strays = entries_in(machine.without_echo(&others)).saturating_sub(matched);
-        if self.is_live {
+        if self.applications == Applications::Running {
             // A real run acknowledges these.
             settled.strays = settled
                 .strays
@@ -314,6 +315,8 @@ impl LastSync<'_> {
             runs,
             history_end,
             inspection: self.inspections.get(name).copied(),
+            applications: self.applications,
+            is_new: self.positions.is_some_and(|it| it.is_backlog_new(name)),
         }))
     }
 

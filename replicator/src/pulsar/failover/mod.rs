@@ -18,8 +18,11 @@ mod clients;
 mod topic;
 
 mod batch_index;
+mod delivery;
 
-mod batches;
+mod guest;
+
+pub(super) mod batches;
 mod compaction;
 mod subscriptions;
 

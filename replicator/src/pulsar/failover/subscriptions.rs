@@ -185,6 +185,13 @@ impl Positions {
         self.acked.keys().map(|name| (name.clone(), usage(name))).collect()
     }
 
+    /// Whether its whole backlog was published since the broker loaded the topic.
+    pub(super) fn is_backlog_new(&self, subscription: &str) -> bool {
+        let after = |acked: &Acked| self.ledgers.count(acked.mark_delete, self.ledgers.end());
+        !self.in_history.contains_key(subscription)
+            && self.acked.get(subscription).is_some_and(|it| after(it) <= self.added)
+    }
+
     pub(super) fn has_acked_since(&self, subscription: &str, earlier: Usage) -> bool {
         self.backlog_as_of(subscription, earlier.end.place()) < earlier.backlog
     }
@@ -335,7 +342,7 @@ impl Subscriptions {
         self.creation = stats.creation;
         self.flows =
             stats.subscriptions.iter().map(|(name, it)| (name.clone(), it.flow_ms)).collect();
-        let shared = stats.subscriptions.iter().filter(|(_, it)| it.is_shared);
+        let shared = stats.subscriptions.iter().filter(|(_, it)| it.is_shared());
         self.shared = shared.map(|(name, _)| name.clone()).collect();
     }
 

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 pub use self::cutover::{CutoverSync, RemoteState, Round};
 pub use self::purpose::Purpose;
 use super::audit::{self, Audit, Sides};
-use super::batches::Inspection;
+use super::batches::{Applications, Inspection};
 use super::clients::Clients;
 use super::foreign::FirstSync;
 use super::last_sync::{LastSync, RemoteView};
@@ -338,7 +338,8 @@ impl SubscriptionSync {
             remote_name: self.echoes.as_ref().map_or("", |(_, name)| name),
             inspections: &self.inspections,
             sent_back: None,
-            is_live: false,
+            applications: Applications::Absent,
+            positions: None,
             readings: Readings::default(),
             view: self.latest.as_ref(),
             machines: &self.machines,

@@ -11,7 +11,9 @@ use georepl_replicator::pulsar::source::{AnchorState, Begin, CursorError};
 
 use super::super::facts::{Anchor, Exclusion, Facts, RemoteSurvey, Replication, Risks, Survey};
 use super::super::mode::{Mode, Phase, Scope};
-use super::super::partition::{Next, compacts, next_step, on_correction, on_failure, on_retry};
+use super::super::partition::{
+    Next, applications, compacts, next_step, on_correction, on_failure, on_retry,
+};
 use super::super::step::Check::Done;
 use super::super::step::Step;
 use super::run::{Progress, Run, recorded_flags};
@@ -241,7 +243,7 @@ impl Partition<'_, '_> {
             at_remote: sync.clients(&self.readings.remote).await?,
             readings: &self.readings,
             is_dry: !run.request.mode.writes(),
-            is_live: facts.is_live(),
+            applications: applications(facts.pass, run.request.mode),
         };
         plan.run(sync, &mut self.subscriptions).await
     }

@@ -4,12 +4,21 @@ use std::process::Output;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use georepl_tests::daemon::until;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::Route;
 use crate::real::SHARED;
 
 impl Route<'_> {
+    fn app(&self, topic: &str) -> Value {
+        self.show("west", topic, "stats")["subscriptions"]["app"].take()
+    }
+
+    fn throttle(&self, resource: &str, policy: &str, rate: u32) {
+        let rate = json!({ "dispatchThrottlingRateInMsg": rate, "dispatchThrottlingRateInByte": -1, "ratePeriodInSecond": 1 });
+        self.set("west", resource, &format!("POST {policy} {rate}"));
+    }
+
     fn stop_with(&self, arguments: &str, command: &str) -> Output {
         let line = self.line("cutover --wait --json", arguments);
         self.shell.command(&line).args(["--stop", command]).output().unwrap()
@@ -55,4 +64,37 @@ fn topic_that_grows_without_a_connected_producer_is_in_use() {
         is_named.store(true, Ordering::Relaxed);
     });
     SHARED.java(format!("detach west {other}"));
+}
+
+#[test]
+fn only_the_last_pass_receives_the_backlog_of_an_exclusive_consumer() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    SHARED.java(format!("attach west {topic} app"));
+    SHARED.java(format!("detach west {topic}"));
+    SHARED.java(format!("produce west {topic} --count 100 --batch 2"));
+    let waiting = route.wait(&format!("{topic} --confirm"));
+    assert_eq!(route.app(&topic)["msgOutCounter"], 0);
+    waiting.confirm().go();
+    assert_ne!(route.app(&topic)["msgOutCounter"], 0);
+}
+
+#[test]
+fn shared_consumer_can_return_while_georepl_receives_its_backlog() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    let listen = || SHARED.java(format!("listen west {topic} app --shared"));
+    let leave = || SHARED.java(format!("leave west {topic} app"));
+    listen();
+    leave();
+    SHARED.java(format!("produce west {topic} --count 2000 --batch 2"));
+    route.replicate(&topic, 0);
+    route.throttle(&format!("{topic}/app"), "dispatchRate", 10);
+    let _waiting = route.shell.spawn(&route.line("cutover --wait", &topic));
+    until("georepl's consumer", || route.app(&topic)["consumers"].get(0).map(drop));
+    listen();
+    until("georepl to leave", || {
+        (route.app(&topic)["consumers"].as_array()?.len() == 1).then_some(())
+    });
+    leave();
 }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Deserializer};
 
 use crate::pulsar::client::address::Address;
+use crate::pulsar::client::consumer::{EXCLUSIVE, FAILOVER, KEY_SHARED, SHARED};
 use crate::pulsar::client::error::one_line;
 
 #[derive(Deserialize)]
@@ -48,9 +49,16 @@ pub(crate) struct Creation(pub(super) Option<u64>);
 pub(crate) struct SubscriptionStats {
     #[serde(rename = "durable")]
     pub(crate) is_durable: bool,
-    /// Its last consumer was Shared or Key_Shared. An unload resets this.
-    #[serde(rename = "type", deserialize_with = "is_shared")]
-    pub(crate) is_shared: bool,
+    /// Its last consumer's type. An unload resets it.
+    #[serde(rename = "type", deserialize_with = "sub_type")]
+    pub(crate) sub_type: Option<i32>,
+    #[serde(rename = "keySharedMode")]
+    key_shared_mode: Option<String>,
+    #[serde(rename = "allowOutOfOrderDelivery")]
+    is_unordered: Option<bool>,
+    /// The messages that the broker withholds from shared consumers until their delivery time.
+    #[serde(rename = "msgDelayed")]
+    pub(crate) delayed: Option<u64>,
     #[serde(rename = "msgBacklog", deserialize_with = "is_not_zero")]
     pub(crate) has_backlog: bool,
     /// Only [`backlog_stats`](super::Admin::backlog_stats) has this and `oldest_ms`.
@@ -63,7 +71,7 @@ pub(crate) struct SubscriptionStats {
     #[serde(rename = "totalMsgExpired", deserialize_with = "count")]
     pub(crate) expired: u64,
     #[serde(rename = "blockedSubscriptionOnUnackedMsgs")]
-    is_at_limit: bool,
+    pub(crate) is_at_limit: bool,
     /// When a consumer last asked for messages, in Unix milliseconds. An unload resets it to 0.
     #[serde(rename = "lastConsumedFlowTimestamp")]
     pub(crate) flow_ms: u64,
@@ -93,7 +101,7 @@ pub(crate) struct Client {
     pub(crate) name: String,
     pub(crate) address: String,
     pub(crate) is_georepl: bool,
-    is_at_limit: bool,
+    pub(crate) is_at_limit: bool,
 }
 
 #[derive(Deserialize)]
@@ -130,6 +138,17 @@ impl Creation {
 }
 
 impl SubscriptionStats {
+    pub(crate) const fn is_shared(&self) -> bool {
+        matches!(self.sub_type, Some(SHARED | KEY_SHARED))
+    }
+
+    /// The type that georepl can take without keeping its last consumer from returning.
+    pub(crate) fn joinable_type(&self) -> Option<i32> {
+        let has_default_policy = self.key_shared_mode.as_deref() == Some("AUTO_SPLIT")
+            && self.is_unordered != Some(true);
+        self.sub_type.filter(|&it| it != EXCLUSIVE && (it != KEY_SHARED || has_default_policy))
+    }
+
     /// Whether it has reached its own limit of unacknowledged messages, or its first consumer's.
     pub(crate) fn is_blocked(&self) -> bool {
         self.is_at_limit || self.consumers.first().is_some_and(|it| it.is_at_limit)
@@ -181,6 +200,12 @@ fn is_not_zero<'de, D: Deserializer<'de>>(field: D) -> Result<bool, D::Error> {
     Ok(i64::deserialize(field)? != 0)
 }
 
-fn is_shared<'de, D: Deserializer<'de>>(field: D) -> Result<bool, D::Error> {
-    Ok(matches!(&*String::deserialize(field)?, "Shared" | "Key_Shared"))
+fn sub_type<'de, D: Deserializer<'de>>(field: D) -> Result<Option<i32>, D::Error> {
+    Ok(match &*String::deserialize(field)? {
+        "Exclusive" => Some(EXCLUSIVE),
+        "Shared" => Some(SHARED),
+        "Failover" => Some(FAILOVER),
+        "Key_Shared" => Some(KEY_SHARED),
+        _ => None,
+    })
 }

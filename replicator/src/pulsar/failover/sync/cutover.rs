@@ -6,6 +6,7 @@ use std::ops::{Deref, DerefMut};
 use georepl_cursor::Place;
 
 use super::super::arrival::Usage;
+use super::super::batches::Applications;
 use super::super::clients::Clients;
 use super::super::foreign::FirstSync;
 use super::super::last_sync::{LastSync, RemoteView};
@@ -36,8 +37,8 @@ pub struct CutoverSync(pub SubscriptionSync);
 
 /// The conditions of one handover.
 pub struct Round<'a> {
-    /// The applications may still be running, so it carries no individual or batch acknowledgements.
-    pub is_live: bool,
+    /// Whether they may use the source.
+    pub applications: Applications,
     /// It leaves the batches of these subscriptions alone, because reading them would disturb a consumer.
     pub in_use: &'a [String],
     /// As the anchor has stored it.
@@ -155,7 +156,9 @@ impl SubscriptionSync {
         self.examine_everything();
         self.purpose.is_cutover = true;
         let (first_sync, readings) = (self.found.foreign.first, &Readings::default());
-        self.settle_in(positions, synced, Round { is_live, in_use, first_sync, readings }).await
+        let applications = if is_live { Applications::Running } else { Applications::Stopped };
+        self.settle_in(positions, synced, Round { applications, in_use, first_sync, readings })
+            .await
     }
 
     async fn settle_in(
@@ -164,7 +167,8 @@ impl SubscriptionSync {
         synced: &mut BTreeMap<String, Synced>,
         round: Round<'_>,
     ) -> Result<Settlement, PulsarError> {
-        let Round { is_live, in_use, first_sync, readings } = round;
+        let Round { applications, in_use, first_sync, readings } = round;
+        let is_live = applications == Applications::Running;
         let sent_back = self.latest.as_ref().and_then(|remote| remote.sent_back);
         let is_first = self.found.census.is_none();
         self.found.foreign.first = first_sync;
@@ -176,11 +180,18 @@ impl SubscriptionSync {
         if synced.values().any(|result| result.is_transient) {
             return Ok(Settlement::default());
         }
-        // An inspection locks a consumer out, so it is not repeated for one that comes and goes.
+        // An inspection delays a consumer's messages, so it is not repeated for one that comes and goes.
         if is_live && is_first && !self.purpose.is_read_only {
-            self.inspections = Box::pin(self.last_sync().inspect(positions, synced, in_use)).await;
+            let last = LastSync { applications, positions: Some(positions), ..self.last_sync() };
+            self.inspections = Box::pin(last.inspect(positions, synced, in_use)).await;
         }
-        let last = LastSync { sent_back, is_live, readings: readings.clone(), ..self.last_sync() };
+        let last = LastSync {
+            sent_back,
+            applications,
+            positions: Some(positions),
+            readings: readings.clone(),
+            ..self.last_sync()
+        };
         Box::pin(last.settle(positions, synced, in_use)).await
     }
 

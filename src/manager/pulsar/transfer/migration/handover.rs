@@ -1,7 +1,7 @@
 //! The last sync of a partition's subscriptions. It does not own the anchor, so a replication may be running.
 
 use georepl_cursor::Place;
-use georepl_replicator::pulsar::__private::{CutoverSync, Reading, Readings, Round};
+use georepl_replicator::pulsar::__private::{Applications, CutoverSync, Reading, Readings, Round};
 use georepl_replicator::pulsar::failover::{
     Clients, Failover, Positions, Settlement, Subscriptions,
 };
@@ -40,8 +40,8 @@ pub(crate) struct HandoverPlan<'a> {
     pub(crate) at_remote: Clients,
     /// It only compares.
     pub(crate) is_dry: bool,
-    /// The applications may still be running. It leaves out the repeats that the last handover will prevent.
-    pub(crate) is_live: bool,
+    /// While they run, it leaves out the repeats that the last handover will prevent.
+    pub(crate) applications: Applications,
     pub(crate) readings: &'a Readings,
 }
 
@@ -55,7 +55,7 @@ impl HandoverPlan<'_> {
         let anchor = self.anchor.map_or_else(|| Anchor::planned(ORIGIN), Anchor::stored);
         let mut positions = self.positions(source, &anchor, &self.readings.source).await?;
         let round = Round {
-            is_live: self.is_live,
+            applications: self.applications,
             in_use: &self.in_use(&positions),
             first_sync: anchor.first_sync(),
             readings: self.readings,
@@ -67,7 +67,7 @@ impl HandoverPlan<'_> {
         {
             return Err(Error::new(ErrorKind::Unreachable, problem));
         }
-        if self.is_live {
+        if self.is_live() {
             // A running replication may have passed on later acknowledgements meanwhile.
             positions = self.positions(source, &anchor, &self.readings.source.renewing()).await?;
         }
@@ -77,7 +77,7 @@ impl HandoverPlan<'_> {
         for (name, result) in &synced {
             let (backlog, mut cost) =
                 (positions.backlog(name), sync.cost(name, &positions, result));
-            if self.is_live {
+            if self.is_live() {
                 cost.would_repeat = result.unmatched;
             }
             let reached = result.ahead.unwrap_or(ORIGIN).max(positions.replicated);
@@ -115,9 +115,13 @@ impl HandoverPlan<'_> {
         Ok(positions)
     }
 
+    fn is_live(&self) -> bool {
+        self.applications == Applications::Running
+    }
+
     fn in_use(&self, positions: &Positions) -> Vec<String> {
         // While a dry run sees a producer, a consumer may connect at any time.
-        if self.is_dry && !self.is_live && !self.at_source.producers.is_empty() {
+        if self.is_dry && !self.is_live() && !self.at_source.producers.is_empty() {
             return positions.mark_deletes.keys().cloned().collect();
         }
         let consumers = self.at_source.consumers.iter().chain(&self.at_remote.consumers);
