@@ -8,6 +8,7 @@ pub use super::checks::preflight::remote::{
 };
 pub use super::client::admin::{Reading, Readings};
 pub use super::failover::batches::Applications;
+pub use super::failover::compaction::{Tables, Unshared};
 pub use super::failover::sync::{CutoverSync, Purpose, Round};
 use super::failover::{Clients, Compaction, Positions, Subscriptions, TopicStart};
 use super::policies::Policies;

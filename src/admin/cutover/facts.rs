@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 
 use georepl_cursor::Place;
+use georepl_replicator::pulsar::__private::Tables;
 use georepl_replicator::pulsar::Threat;
-use georepl_replicator::pulsar::failover::{
-    Clients, Departure, Positions, Settlement, Usage, ViewDifference,
-};
+use georepl_replicator::pulsar::failover::{Clients, Departure, Positions, Settlement, Usage};
 use georepl_replicator::verify::Report;
 
 use super::mode::Phase;
@@ -32,7 +31,7 @@ pub(super) struct Facts {
     pub(super) handover: Check<Handover>,
     pub(super) correction: Check<()>,
     pub(super) comparison: Check<Comparison>,
-    pub(super) table: Check<ViewDifference>,
+    pub(super) table: Check<Tables>,
     pub(super) risks: Check<Risks>,
     /// The partition's own properties and grants need no sync.
     pub(super) has_equal_settings: Check<bool>,
@@ -64,6 +63,8 @@ pub(super) struct RemoteSurvey {
     pub(super) topic: RemoteTopic,
     /// It has trimmed the entries before this place.
     pub(super) start: Option<Place>,
+    /// The source has got its messages up to this place.
+    pub(super) sent_back: Option<Place>,
     /// The subscriptions that an earlier GO has moved, and that this run leaves alone.
     pub(super) departures: BTreeMap<String, Departure>,
 }

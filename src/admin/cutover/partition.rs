@@ -1,13 +1,14 @@
 //! Chooses the next step for one partition. It does no I/O.
 
-use georepl_replicator::pulsar::__private::Applications;
+use georepl_replicator::pulsar::__private::{Applications, Unshared};
 
 use super::facts::{Facts, Pass, RemoteTopic};
-use super::mode::{Mode, Phase, Request, Stop};
+use super::mode::{Mode, Phase, Request, Scope, Stop};
 use super::report::BlockerReason::{Differs, ProducerConnected, WouldLose};
 use super::step::{Check, Step};
 use super::verdict::decide;
 use crate::error::Error;
+use crate::source::pulsar::ORIGIN;
 
 /// How often a handover is repeated after the cut-over itself has changed a topic.
 const CORRECTIONS_MAX: u32 = 2;
@@ -98,6 +99,18 @@ pub(super) const fn applications(pass: Pass, mode: Mode) -> Applications {
             Applications::Stopped
         }
         (Pass::Last, _) => Applications::Absent,
+    }
+}
+
+/// Only a move in stages explains a key that the remote has changed by itself.
+pub(super) fn unshared<'a>(facts: &Facts, request: Request<'a>) -> Unshared<'a> {
+    let may_grow = facts.is_live() || request.scope == Scope::Consumers;
+    let remote = facts.remote_survey();
+    let has_earlier_stage = remote.departures.values().any(|it| it.is_early);
+    Unshared {
+        sender: request.source,
+        source: facts.anchor().map(|it| it.place).filter(|_| may_grow),
+        remote: remote.sent_back.or_else(|| has_earlier_stage.then_some(ORIGIN)),
     }
 }
 

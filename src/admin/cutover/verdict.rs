@@ -1,6 +1,7 @@
 //! Turns the facts about a partition into its counts, blockers and warnings. It does no I/O.
 
 use georepl_cursor::Place;
+use georepl_replicator::pulsar::__private::Tables;
 use georepl_replicator::pulsar::failover::{Compaction, Failover, Settled};
 use georepl_replicator::pulsar::{PulsarRemote, Threat};
 
@@ -464,7 +465,10 @@ impl Judge<'_> {
         let is_last = !self.facts.is_live();
         let is_at_rest =
             is_last || self.facts.survey().clients.consumers.iter().all(|it| it.0 != name);
-        if settled.is_compacted_unevenly && !is_last {
+        if settled.is_compacted_unevenly && self.request.scope == Scope::Consumers {
+            // Beside running producers, the clusters never compact at the same message.
+            self.warn("the clusters have compacted it up to different messages, so readCompacted may deliver more or fewer superseded values; each key's latest value arrives");
+        } else if settled.is_compacted_unevenly && !is_last {
             self.warn("the switch has to compact it; without a compactionThreshold, compact the source after its producers have stopped");
         } else if settled.is_compacted_unevenly {
             repeats.push(("compaction", 
@@ -501,7 +505,12 @@ impl Judge<'_> {
     }
 
     fn table(&mut self) {
-        let Some(table) = self.facts.table.done() else { return };
+        let Some(Tables { difference: table, moved_keys }) = self.facts.table.done() else {
+            return;
+        };
+        if *moved_keys > 0 {
+            self.warn("producers at the remote have changed keys, which are left out of the comparison of the table views");
+        }
         if let messages @ 1.. = table.keyless
             && !self.facts.is_live()
         {

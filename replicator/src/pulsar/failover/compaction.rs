@@ -1,6 +1,6 @@
 //! A compacted topic in both clusters.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
 use std::ops::ControlFlow;
@@ -23,12 +23,34 @@ pub struct Compaction {
 }
 
 /// What `readCompacted` delivers.
-#[derive(Default)]
 struct View {
     /// The hashes of a table view's keys and values. A key takes about 30 bytes.
     table: HashMap<u64, u64>,
     /// The messages without a key that compaction has left in a backlog.
     keyless: u64,
+    /// The keys whose last message the other cluster need not have.
+    unshared: HashSet<u64>,
+    horizon: Place,
+}
+
+/// The messages that only one cluster has for a good reason.
+#[derive(Clone, Copy, Default)]
+pub struct Unshared<'a> {
+    /// The source's name.
+    pub sender: &'a str,
+    /// The source's producers may have published after this place.
+    pub source: Option<Place>,
+    /// Producers have moved to the remote, and the source lacks their messages after this place.
+    pub remote: Option<Place>,
+}
+
+/// The comparison of a topic that may still have producers.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Tables {
+    /// In the other keys.
+    pub difference: ViewDifference,
+    /// The keys that the remote's producers have changed, or may have deleted.
+    pub moved_keys: u64,
 }
 
 /// How the remote's compacted view differs from the source's.
@@ -98,20 +120,59 @@ impl Compaction {
         &self,
         backlog: Option<(Place, Place)>,
     ) -> Result<ViewDifference, PulsarError> {
+        Ok(Unshared::default().compare(self, backlog).await?.difference)
+    }
+}
+
+impl Unshared<'_> {
+    /// As [`Compaction::compare`], without the keys of these messages.
+    pub async fn compare(
+        self,
+        topics: &Compaction,
+        backlog: Option<(Place, Place)>,
+    ) -> Result<Tables, PulsarError> {
+        let follows = |at, place: Option<Place>| place.is_some_and(|it| Place::before(at) >= it);
+        let at_source = |entry: Scanned| follows(entry.at, self.source);
+        let at_remote = |entry: Scanned| match entry.origin {
+            Some(original) => follows(original, self.source),
+            None => follows(entry.at, self.remote),
+        };
         let hasher = RandomState::new();
         let (here, there) = backlog.unzip();
-        let (source, mut remote) = tokio::try_join!(
-            view(&self.source, here, &hasher),
-            view(&self.remote, there, &hasher)
+        let (source, remote) = tokio::try_join!(
+            view(&topics.source, here, &hasher, self.sender, at_source),
+            view(&topics.remote, there, &hasher, self.sender, at_remote)
         )?;
-        let differing = source
-            .table
-            .into_iter()
-            .filter(|(key, value)| remote.table.remove(key) != Some(*value));
-        Ok(ViewDifference {
-            keys: (differing.count() + remote.table.len()) as u64,
-            keyless: source.keyless.abs_diff(remote.keyless),
-        })
+        // A compaction leaves no trace of a deleted key.
+        let hides_deletions = self.remote.is_some_and(|place| remote.horizon > place);
+        let mut tables = Tables::default();
+        tables.difference.keyless = source.keyless.abs_diff(remote.keyless);
+        let added = remote.table.keys().filter(|key| !source.table.contains_key(key));
+        for key in source.table.keys().chain(added).filter(|key| !source.unshared.contains(key)) {
+            let value = remote.table.get(key);
+            if value == source.table.get(key) {
+                continue;
+            }
+            if remote.unshared.contains(key) || (hides_deletions && value.is_none()) {
+                tables.moved_keys += u64::from(self.remote.is_some());
+            } else {
+                tables.difference.keys += 1;
+            }
+        }
+        Ok(tables)
+    }
+}
+
+impl View {
+    fn put(&mut self, key: u64, value: Option<u64>, is_unshared: bool) {
+        match value {
+            Some(value) => self.table.insert(key, value),
+            None => self.table.remove(&key),
+        };
+        match is_unshared {
+            true => self.unshared.insert(key),
+            false => self.unshared.remove(&key),
+        };
     }
 }
 
@@ -119,15 +180,24 @@ async fn view(
     topic: &Topic,
     backlog: Option<Place>,
     hasher: &RandomState,
+    sender: &str,
+    is_unshared: impl Fn(Scanned) -> bool,
 ) -> Result<View, PulsarError> {
     let stats = topic.internal_stats().await?;
     let compacted_backlog = backlog.unwrap_or(stats.horizon)..stats.horizon;
-    let mut view = View::default();
+    let mut view = View {
+        table: HashMap::new(),
+        keyless: 0,
+        unshared: HashSet::new(),
+        horizon: stats.horizon,
+    };
     let visit = |entry: Scanned, facts: &Facts<'_>| {
         let mut put = |key: Option<String>, value: &[u8]| match key {
             None => view.keyless += u64::from(compacted_backlog.contains(&Place::before(entry.at))),
-            Some(key) if value.is_empty() => drop(view.table.remove(&hasher.hash_one(key))),
-            Some(key) => drop(view.table.insert(hasher.hash_one(key), hasher.hash_one(value))),
+            Some(key) => {
+                let value = (!value.is_empty()).then(|| hasher.hash_one(value));
+                view.put(hasher.hash_one(key), value, is_unshared(entry));
+            }
         };
         let payload = facts.frame().payload();
         let metadata = facts.frame().metadata().unwrap_or_default();
@@ -139,7 +209,7 @@ async fn view(
         ControlFlow::Continue(())
     };
     let end = stats.ledgers.end();
-    Box::pin(topic.read(true, (ORIGIN, end), ("", TopicStart::default()), visit)).await?;
+    Box::pin(topic.read(true, (ORIGIN, end), (sender, TopicStart::default()), visit)).await?;
     Ok(view)
 }
 

@@ -23,7 +23,7 @@ mod delivery;
 mod guest;
 
 pub(super) mod batches;
-mod compaction;
+pub(super) mod compaction;
 mod subscriptions;
 
 mod audit;

@@ -3,16 +3,16 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use georepl_replicator::pulsar::__private::{CutoverSync, Purpose, Reading, Readings};
+use georepl_replicator::pulsar::__private::{CutoverSync, Purpose, Reading, Readings, Tables};
 use georepl_replicator::pulsar::Threat;
-use georepl_replicator::pulsar::failover::{Compaction, Positions, Subscriptions, ViewDifference};
+use georepl_replicator::pulsar::failover::{Compaction, Positions, Subscriptions};
 use georepl_replicator::pulsar::policies::Policies;
 use georepl_replicator::pulsar::source::{AnchorState, Begin, CursorError};
 
 use super::super::facts::{Anchor, Exclusion, Facts, RemoteSurvey, Replication, Risks, Survey};
 use super::super::mode::{Mode, Phase, Scope};
 use super::super::partition::{
-    Next, applications, compacts, next_step, on_correction, on_failure, on_retry,
+    Next, applications, compacts, next_step, on_correction, on_failure, on_retry, unshared,
 };
 use super::super::step::Check::Done;
 use super::super::step::Step;
@@ -281,13 +281,14 @@ impl Partition<'_, '_> {
         Ok(self.facts.adopt_backlogs(now))
     }
 
-    async fn compare_table(&self) -> Result<ViewDifference, Error> {
+    async fn compare_table(&self) -> Result<Tables, Error> {
         let compaction = self.compaction();
         if self.run.request.mode.writes() {
             compaction.keep_keys().await?;
         }
         let _turn = self.run.comparisons.acquire().await;
-        Ok(compaction.compare(self.facts.settlement().and_then(|it| it.oldest_compacted)).await?)
+        let backlog = self.facts.settlement().and_then(|it| it.oldest_compacted);
+        Ok(unshared(&self.facts, self.run.request).compare(&compaction, backlog).await?)
     }
 
     fn compaction(&self) -> Compaction {

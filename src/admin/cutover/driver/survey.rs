@@ -85,7 +85,13 @@ impl Run<'_> {
         let topic =
             if state.is_terminated { self.termination(facts).await? } else { RemoteTopic::Open };
         state.departures.retain(|name, departure| self.request.leaves_alone(name, *departure));
-        Ok(RemoteSurvey { clients, topic, start: Some(state.start), departures: state.departures })
+        Ok(RemoteSurvey {
+            clients,
+            topic,
+            start: Some(state.start),
+            sent_back: sync.sent_back(),
+            departures: state.departures,
+        })
     }
 
     async fn termination(&self, facts: &Facts) -> Result<RemoteTopic, Error> {

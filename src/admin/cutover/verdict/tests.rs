@@ -201,8 +201,9 @@ fn each_fact_has_its_blocker_or_warning() {
         (|it| it.settled().strays = 1, "would-repeat"),
         (|it| it.settled().exceeded_limit = Some("ranges".into()), "would-repeat"),
         (|it| it.handover().settlement.has_lower_ids = true, "warning"),
-        (|it| it.table.edit().keys = 1, "differs"),
-        (|it| it.table.edit().keyless = 1, "differs"),
+        (|it| it.table.edit().difference.keys = 1, "differs"),
+        (|it| it.table.edit().difference.keyless = 1, "differs"),
+        (|it| it.table.edit().moved_keys = 1, "warning"),
         (|it| it.risks.edit().inactive_lifetime = Some(60), "warning"),
         (|it| it.report().missing = 1, "differs"),
         (|it| it.report().trimmed_at_remote = 1, ""),
@@ -305,6 +306,7 @@ fn consumers_move_first_only_beside_a_healthy_replication() {
     static APP: std::sync::LazyLock<[String; 1]> = std::sync::LazyLock::new(|| ["app".into()]);
     let cases: &[Case] = &[
         (|it| with_traffic(it).source.edit().clients.transactions = 1, ""),
+        (|it| with_traffic(it).settled().is_compacted_unevenly = true, "warning"),
         (|it| with_traffic(it).cost().would_lose = 3, "would-lose"),
         (|it| with_traffic(it).cursor().is_running = false, "not-copied would-lose"),
         (

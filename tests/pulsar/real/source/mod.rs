@@ -23,6 +23,7 @@ mod repeats;
 mod roles;
 mod seeded;
 mod settings;
+mod stages;
 mod stop;
 mod unloads;
 

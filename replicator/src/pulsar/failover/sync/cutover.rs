@@ -62,6 +62,11 @@ impl CutoverSync {
         self.0.remote_state_in(source, readings).await
     }
 
+    /// How far the remote's topic was replicated to the source, when it was last read.
+    pub fn sent_back(&self) -> Option<Place> {
+        self.0.latest.as_ref()?.sent_back
+    }
+
     /// As [`SubscriptionSync::settle`].
     pub async fn settle(
         &mut self,
