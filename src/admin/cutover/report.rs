@@ -267,9 +267,11 @@ impl BlockerReason {
             Self::WouldRepeat => {
                 "run cutover again; if they remain, accept this for consumers that tolerate repeats"
             }
-            Self::Differs => "find the cause with georepl verify, and copy the topic again",
+            Self::Differs => {
+                "find the cause with georepl verify and remove it, or accept this if the difference is intended"
+            }
             Self::Trimmed => {
-                "raise the remote's retention and copy the topic again, or accept this if nothing reads the history"
+                "accept this if nothing reads the history; otherwise raise the remote's retention, and migrate it to a new topic"
             }
             Self::Policies => {
                 "remove the cause and run cutover again, or leave it to a later stage with --accept policies"

@@ -137,7 +137,7 @@ impl PulsarRemote {
         Ok(name.map(|name| {
             format!(
                 "the remote has the scalable topic {name}, whose consumers would not get the copies; \
-                 delete it there, or choose another name with --map"
+                 choose another name with --map, or delete it there if it is empty"
             )
         }))
     }

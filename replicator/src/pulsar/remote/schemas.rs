@@ -84,7 +84,8 @@ impl PulsarRemote {
         topic: &str,
         used: &BTreeMap<u64, Position>,
     ) -> Result<Option<String>, PulsarError> {
-        const REMEDY: &str = "delete the topic and its schema there, and copy it again";
+        const REMEDY: &str =
+            "run georepl remote remove for it, and migrate it to a new topic with --map";
         let config = &self.cluster.config;
         let Some((source, last)) =
             config.schemas.as_ref().zip(source_version(config, topic).await?)

@@ -34,7 +34,7 @@ use crate::source::pulsar::{Anchor, Notes};
 const SECOND_MIGRATION: &str = "it continues after an earlier migration's copies; the remote does \
     not get what the source has trimmed since the move back";
 const MORE_PARTITIONS: &str = "the remote has more partitions than the source, so a key maps to \
-    another partition there; delete the topic at the remote, or add partitions at the source";
+    another partition there; add partitions at the source, or migrate it to a new topic with --map";
 
 pub(super) struct Migration<'a> {
     pub(super) job: &'a Job,

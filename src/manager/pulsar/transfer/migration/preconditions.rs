@@ -99,7 +99,7 @@ impl Pair<'_> {
             Found::Clear(Copies::Direct) if stored.is_none() && !state.has_replicator => {
                 Err(Error::other(
                     "the remote has copies, but the source has no anchor for it, so replicate reports a gap; \
-                     delete the topic at the remote, or accept that gap to continue after the copies",
+                     accept that gap to continue after the copies, or migrate it to a new topic with --map",
                 ))
             }
             Found::Clear(Copies::Unknown(cause)) => Ok(Some(describe_unsearched(cause).into())),
