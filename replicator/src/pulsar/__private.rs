@@ -14,6 +14,7 @@ use super::failover::{Clients, Compaction, Positions, Subscriptions, TopicStart}
 use super::policies::Policies;
 use super::source::{CursorError, Machine, TopicState};
 use super::{PulsarError, PulsarRemote, PulsarSource, Threat};
+use crate::verify::VerifyError;
 
 /// Gives the model check the machine's private input.
 pub fn broker_has_discarded<E>(machine: &mut Machine<E>, end: Place) {
@@ -38,6 +39,15 @@ pub const fn has_creation_time(topic: &TopicStart) -> bool {
 /// Call it after the remote's topic was compacted and rolled over.
 pub async fn has_moved_cursors(compaction: &Compaction) -> Result<bool, PulsarError> {
     compaction.has_moved_cursors().await
+}
+
+/// The differences in the partition counts and the schemas that a replication would not remove.
+pub async fn lasting_differences(
+    remote: &PulsarRemote,
+    topic: &str,
+    partitions: u32,
+) -> Result<Vec<String>, VerifyError> {
+    remote.compare_metadata(topic, partitions, true).await
 }
 
 /// The steps that can use a reading.

@@ -124,6 +124,11 @@ fn need(step: Step, facts: &Facts, request: Request<'_>, phase: Phase) -> Need {
         Step::HandOver if facts.anchor().is_none() && !facts.survey().state.is_used() => {
             "no client has used the partition"
         }
+        Step::HandOver
+            if facts.anchor().is_none() && facts.is_live() && !has_copies(facts, request) =>
+        {
+            "the remote has no copies yet"
+        }
         Step::Correct if facts.corrections == CORRECTIONS_MAX => "the last handover is final",
         Step::Correct if !has_received && !compacts(facts, request) => {
             "the handover has not changed the source"
@@ -176,7 +181,9 @@ fn is_possible(step: Step, facts: &Facts, request: Request<'_>) -> bool {
 fn has_copies(facts: &Facts, request: Request<'_>) -> bool {
     // Only a replication creates a missing topic.
     let has_topic = facts.remote_survey().topic != RemoteTopic::Missing || request.mode.writes();
-    has_topic && (facts.is_copied() || (facts.is_live() && facts.anchor().is_some()))
+    let may_be_behind =
+        request.mode == Mode::Rehearse || (facts.is_live() && facts.anchor().is_some());
+    has_topic && (facts.is_copied() || may_be_behind)
 }
 
 /// Whether the remote has everything, and no producer blocks the switch.

@@ -277,6 +277,12 @@ impl Judge<'_> {
             return;
         };
         let Some(anchor) = anchor else {
+            if failure.is_none()
+                && self.request.mode == Mode::Rehearse
+                && self.request.scope == Scope::All
+            {
+                return self.warn("it was never replicated, so cutover has to copy it first");
+            }
             let never = Finding::new("failed", "it was never replicated; run replicate first");
             return self.block_for(Reason::NotCopied, failure.as_ref().unwrap_or(&never));
         };
@@ -412,6 +418,10 @@ impl Judge<'_> {
                     self.blocker(Reason::WouldLose, lost).subscription(name).variant("missing"),
                 ),
             },
+            // A real run creates the topic.
+            Some(Shortfall::Unchecked(_))
+                if self.request.mode == Mode::Rehearse
+                    && self.facts.remote_survey().topic == RemoteTopic::Missing => {}
             Some(Shortfall::Unchecked(problem)) => {
                 // A dry run creates no subscription.
                 let reason =

@@ -23,7 +23,7 @@ pub(crate) use self::backup::{Records, Run};
 pub(crate) use self::policies::PolicySync;
 pub(crate) use self::target::partition_counts;
 pub use self::target::{PulsarTarget, check_with_refusals};
-pub(crate) use self::transfer::{Handover, HandoverPlan, Shortfall};
+pub(crate) use self::transfer::{Handover, HandoverPlan, Pair, Shortfall};
 pub(super) use self::transfer::{deselect, follow_idle, forget, from_region, select};
 use super::Manager;
 use super::shard::{Assignment, Shard, Sharding};

@@ -1,6 +1,6 @@
 //! What remains once the entries are acknowledged: batches, compaction and the record for moving back.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use georepl_cursor::Place;
 
@@ -25,11 +25,12 @@ use crate::pulsar::wire::ServerError;
 /// A shorter backlog is read quickly after the applications have stopped.
 const INSPECTED_ENTRIES_MIN: u64 = 32;
 
-/// The remote's topic, apart from its subscriptions.
+/// The remote's topic, apart from its subscriptions' positions.
 #[derive(Clone)]
 pub(super) struct RemoteView {
     end: Place,
     is_compacted: bool,
+    cursors: BTreeSet<String>,
     /// How far georepl or Pulsar has replicated it to the source.
     pub(super) sent_back: Option<Place>,
     /// The record of an earlier cut-over in the same direction.
@@ -57,6 +58,7 @@ impl RemoteView {
         let view = Self {
             end: stats.ledgers.end(),
             is_compacted: stats.is_compacted,
+            cursors: stats.cursors.keys().cloned().collect(),
             sent_back: back.map(|(_, cursor)| cursor.acked.mark_delete).max(),
             arrival,
         };
@@ -301,7 +303,8 @@ impl LastSync<'_> {
     ) -> Result<Option<Backlog<'a>>, PulsarError> {
         let Some(machine) = self.machines.get(name) else { return Ok(None) };
         let runs = machine.open_runs(result.through.unwrap_or(ORIGIN));
-        if !runs.is_empty() && self.remote.has_pending_acks(name).await? {
+        let exists = self.view.is_none_or(|remote| remote.cursors.contains(name));
+        if exists && !runs.is_empty() && self.remote.has_pending_acks(name).await? {
             return Err(PulsarError::Unfit(format!(
                 "an open transaction at the remote has acknowledged entries of the subscription \
                  {name}; stop the consumers there, and run this again once it has ended"

@@ -425,6 +425,10 @@ impl SubscriptionSync {
             }
             match cursors.remove(name).filter(|_| !self.ended.contains_key(name)) {
                 Some(cursor) => self.on_cursor(name, cursor.acked, positions, &synced[name]),
+                None if self.purpose.assumes_missing => {
+                    let earliest = Acked::new(ledgers.start(), Vec::new());
+                    self.on_cursor(name, earliest, positions, &synced[name]);
+                }
                 None => drop(self.machines.remove(name)),
             }
         }

@@ -26,6 +26,29 @@ use crate::verify::{
 const TAIL_ENTRIES: i64 = 16;
 
 impl PulsarRemote {
+    /// If it `will_copy`, the partitions and schemas that the remote lacks are no difference.
+    pub(crate) async fn compare_metadata(
+        &self,
+        topic: &str,
+        partitions: u32,
+        will_copy: bool,
+    ) -> Result<Vec<String>, VerifyError> {
+        // Reading needs no admin API.
+        let mut found = Vec::from_iter(self.hiding(topic).await.ok().flatten());
+        match self.partitions(root(topic)).await? {
+            None => found.push(Self::NO_TOPIC.to_owned()),
+            Some(there) if will_copy && (1..partitions).contains(&there) => {}
+Some(there) if there != partitions => found.push(format!(
+                "the topic has {partitions} partitions at the source and {there} at the remote, so a \
+                 key maps to another partition"
+            )),
+            _ => {}
+        }
+        let used = self.scanned_schemas.lock().remove(topic).map(|it| it.lock().clone());
+        found.extend(self.compare_schemas(topic, &used.unwrap_or_default(), will_copy).await?);
+        Ok(found)
+    }
+
     /// One of the [differences](CopyReader::differences).
     #[doc(hidden)]
     pub const NO_TOPIC: &str = TextCause::NoRemoteTopic.wording();
@@ -199,19 +222,7 @@ impl CopyReader for PulsarRemote {
     }
 
     async fn differences(&self, topic: &str, partitions: u32) -> Result<Vec<String>, VerifyError> {
-        // Reading needs no admin API.
-        let mut found = Vec::from_iter(self.hiding(topic).await.ok().flatten());
-        match self.partitions(root(topic)).await? {
-            None => found.push(Self::NO_TOPIC.to_owned()),
-            Some(there) if there != partitions => found.push(format!(
-                "the topic has {partitions} partitions at the source and {there} at the remote, so a \
-                 key maps to another partition"
-            )),
-            _ => {}
-        }
-        let used = self.scanned_schemas.lock().remove(topic).map(|it| it.lock().clone());
-        found.extend(self.schema_difference(topic, &used.unwrap_or_default()).await?);
-        Ok(found)
+        self.compare_metadata(topic, partitions, false).await
     }
 }
 

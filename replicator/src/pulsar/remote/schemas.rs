@@ -84,6 +84,16 @@ impl PulsarRemote {
         topic: &str,
         used: &BTreeMap<u64, Position>,
     ) -> Result<Option<String>, PulsarError> {
+        self.compare_schemas(topic, used, false).await
+    }
+
+    /// If it `will_copy`, the versions that the remote lacks are no difference.
+    pub(super) async fn compare_schemas(
+        &self,
+        topic: &str,
+        used: &BTreeMap<u64, Position>,
+        will_copy: bool,
+    ) -> Result<Option<String>, PulsarError> {
         const REMEDY: &str =
             "run georepl remote remove for it, and migrate it to a new topic with --map";
         let config = &self.cluster.config;
@@ -93,7 +103,7 @@ impl PulsarRemote {
             return Ok(None);
         };
         let missing = self.missing_schemas(topic).await?;
-        if !missing.is_empty() {
+        if !missing.is_empty() && !will_copy {
             return Ok(Some(format!("the remote lacks the source's schema versions {missing:?}")));
         }
         let broker = self.cluster.owner(&self.entrance().await?, topic).await?;
@@ -112,7 +122,8 @@ impl PulsarRemote {
                 "the copy of {entry} names the schema version {version}, which {fault}; {REMEDY}"
             )));
         }
-        let Some(theirs) = schema_at(&broker, topic, None).await? else { return Ok(None) };
+        let latest = schema_at(&broker, topic, None).await?;
+        let Some(theirs) = latest.filter(|_| missing.is_empty()) else { return Ok(None) };
         let history = source.history(topic, last).await.map_err(PulsarError::of_schemas)?;
         let which = match history.iter().rev().position(|ours| is_same(ours, &theirs)) {
             Some(0) => return Ok(None),

@@ -1,8 +1,10 @@
 //! Replicates the rest of one partition, or waits for the process that does.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use georepl_replicator::pulsar::__private::Readings;
+use georepl_replicator::pulsar::__private::{Reading, Readings};
+use georepl_replicator::pulsar::Grade;
 use georepl_replicator::pulsar::source::AnchorState;
 use tokio::time::{Instant, sleep, timeout};
 use wildmatch::WildMatch;
@@ -14,6 +16,7 @@ use super::run::{Run, Started, recorded_flags};
 use crate::error::{Cause, Error, ErrorKind};
 use crate::finding::Finding;
 use crate::manager::assess::{Reason, paused, variant_of};
+use crate::manager::pulsar::Pair;
 use crate::manager::{Options, Replication};
 use crate::source::RunOptions;
 use crate::source::pulsar::{Anchor, Obstacle};
@@ -106,6 +109,35 @@ impl Run<'_> {
                 Err(Error::new(ErrorKind::Unreachable, "another process has used the anchor"))
             }
         }
+    }
+
+    /// Why the first replication of a partition would fail.
+    pub(super) async fn rehearse_start(
+        &self,
+        facts: &Facts,
+        reading: &Reading,
+    ) -> Result<Option<Finding>, Error> {
+        let (topic, there) = (&*facts.topic, &*facts.remote_topic);
+        if facts.remote_survey().topic != RemoteTopic::Missing {
+            let pair = Pair {
+                source: self.source,
+                client: self.client,
+                link: (topic, self.remote.name()),
+                there,
+            };
+            return match Box::pin(pair.rehearse(&reading.inspect(self.source, topic).await?)).await
+            {
+                Err(error) if error.kind() == ErrorKind::Unreachable => Err(error),
+                rehearsed => Ok(rehearsed.err().map(|error| error.finding())),
+            };
+        }
+        // The policies bring a missing namespace, and need the same permission.
+        if facts.carries_policies {
+            return Ok(None);
+        }
+        let count = self.partition_count(topic).await?;
+        let creation = self.client.check_creation(there, count, &BTreeMap::new()).await;
+        Ok((creation.grade == Grade::Failed).then(|| Finding::new("failed", creation.detail)))
     }
 
     /// For a rehearsal. Waits until a running replication shows that it works.

@@ -7,13 +7,13 @@ use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt};
 use georepl_cursor::Place;
 use georepl_replicator::Source;
-use georepl_replicator::pulsar::__private::Reading;
+use georepl_replicator::pulsar::__private::{Reading, lasting_differences};
 use georepl_replicator::pulsar::{PulsarRemote, partition_of};
 use georepl_replicator::verify::{Copied, CopyReader, Digest, Item, Report, Scan, VerifyError};
 use parking_lot::Mutex;
 
 use super::super::facts::{Comparison, Facts};
-use super::super::mode::Scope;
+use super::super::mode::{Mode, Scope};
 use super::run::{Compared, Places, Run};
 use crate::error::Error;
 use crate::source::pulsar::{ORIGIN, replicated};
@@ -25,6 +25,7 @@ const SHORT_TAIL: u64 = 64;
 #[derive(Clone)]
 struct Rest {
     client: Arc<PulsarRemote>,
+    mode: Mode,
     from: Place,
     part: Arc<Mutex<Compared>>,
 }
@@ -58,7 +59,10 @@ impl CopyReader for Rest {
     async fn differences(&self, topic: &str, partitions: u32) -> Result<Vec<String>, VerifyError> {
         let schemas = self.client.add_scanned_schemas(topic, &self.part.lock().schemas);
         self.part.lock().schemas = schemas;
-        self.client.differences(topic, partitions).await
+        match self.mode {
+            Mode::Rehearse => lasting_differences(&self.client, topic, partitions).await,
+            _ => self.client.differences(topic, partitions).await,
+        }
     }
 
     async fn unplaced(&self, source: &Source) -> Result<Vec<Digest>, VerifyError> {
@@ -87,8 +91,9 @@ impl Run<'_> {
         } else {
             handover.and_then(|it| it.oldest)
         };
-        let Some(start) = start else {
-            let differences = self.client.differences(&facts.remote_topic, count).await?;
+        let Some(start) = start.filter(|_| facts.anchor().is_some()) else {
+            let rest = self.rest_after(Compared::empty((ORIGIN, ORIGIN)));
+            let differences = rest.differences(&facts.remote_topic, count).await?;
             return Ok(Comparison { entries: None, differences });
         };
         let copies_end = handover.and_then(|it| it.settlement.copies_end);
@@ -165,7 +170,12 @@ impl Run<'_> {
     }
 
     fn rest_after(&self, part: Compared) -> Rest {
-        Rest { client: self.client.clone(), from: part.end.1, part: Arc::new(part.into()) }
+        Rest {
+            client: self.client.clone(),
+            mode: self.request.mode,
+            from: part.end.1,
+            part: Arc::new(part.into()),
+        }
     }
 }
 

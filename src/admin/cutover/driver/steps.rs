@@ -56,7 +56,8 @@ impl Run<'_> {
 
     fn sync(&self, facts: &Facts) -> CutoverSync {
         let purpose = match self.request.mode {
-            Mode::Rehearse | Mode::DryRun => Purpose::DRY_RUN,
+            Mode::Rehearse => Purpose::REHEARSAL,
+            Mode::DryRun => Purpose::DRY_RUN,
             Mode::Switch { .. } => Purpose::SWITCH,
         };
         let sync = purpose.sync(self.client, &facts.remote_topic, self.source.name());
@@ -199,6 +200,9 @@ impl Partition<'_, '_> {
             }
         }
         let (anchor, failure) = match (run.request.mode, self.anchor.take()) {
+            (Mode::Rehearse, None) => {
+                (None, run.rehearse_start(facts, &self.readings.source).await?)
+            }
             (Mode::Rehearse, anchor) => {
                 run.await_progress(facts, anchor, &mut self.readings).await?
             }

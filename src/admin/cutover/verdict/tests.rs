@@ -292,6 +292,7 @@ fn rehearsal_blocks_only_for_what_a_stop_will_not_cure() {
         (|it| live(it).source.edit().clients.transactions = 1, ""),
         (|it| live(it).cursor().is_running = false, "warning"),
         (|it| live(it).source.edit().clients.inbound.push(client("north")), "warning"),
+        (|it| live(it).run().anchor = None, "warning"),
         (|it| live(it).cost().would_lose = 3, "would-lose"),
         (|it| live(it).run().failure = Some(Finding::new("test", "paused")), "not-copied"),
         (|it| live(it).remote.edit().clients.consumers.push(client("app")), "consumer-connected"),

@@ -16,7 +16,7 @@ use std::convert::Infallible;
 
 use georepl_cursor::{ManagedLedger, Offset};
 
-pub(super) use self::migration::Pair;
+pub(crate) use self::migration::Pair;
 pub(crate) use self::migration::{Handover, HandoverPlan};
 pub(super) use self::parts::anchored::{Failure, Following, PulsarTransfer};
 pub(crate) use self::parts::shortfall::Shortfall;

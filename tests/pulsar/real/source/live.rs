@@ -312,3 +312,32 @@ fn last_stage_leaves_moved_subscriptions_alone_after_a_clean_up_and_a_new_partit
 
     assert_eq!(route.deliveries("east", &new, "cleared"), [5]);
 }
+
+#[test]
+fn rehearsal_is_ready_for_what_the_switch_would_copy_and_copies_none_of_it() {
+    let route = Route::new(&SHARED);
+    let old = route.with_holes();
+    let grown = format!("persistent://{}/grown", route.namespace);
+    route.create_partitions("grown", 1);
+    route.admin(format!("subscribe {grown} app"));
+    route.shell.run(&route.line("replicate --subscriptions", &format!("{old} {grown}")), 0);
+
+    let new = route.topic("new");
+    route.admin(format!("subscribe {new} app"));
+    route.produce(&new, 0..2);
+    route.admin(format!("subscribe {old} late"));
+    route.admin(format!("grow {grown} 2"));
+    SHARED.java(format!("produce west {grown} --schema json"));
+    route.cutover(" --rehearse", 0);
+    assert!(route.show("east", &old, "stats")["subscriptions"]["late"].is_null());
+    assert!(route.show("west", &new, "stats")["subscriptions"]["georepl.east"].is_null());
+    route.cutover("", 0);
+}
+
+#[test]
+fn rehearsal_is_not_ready_for_a_topic_that_the_switch_could_not_create() {
+    let route = Route::west_only(&SHARED);
+    route.with_backlog("t");
+    assert!(route.blocked(" --rehearse").contains(&"not-copied".into()));
+    route.cutover(" --rehearse --policies", 0);
+}

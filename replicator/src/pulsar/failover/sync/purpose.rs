@@ -17,6 +17,8 @@ pub struct Purpose {
     pub(super) is_read_only: bool,
     /// It counts the remote's other messages, and syncs the subscriptions of an earlier GO too.
     pub(super) is_cutover: bool,
+    /// It judges a subscription that the remote lacks as if it had just been created.
+    pub(super) assumes_missing: bool,
 }
 
 impl Purpose {
@@ -26,6 +28,7 @@ impl Purpose {
         carries_individual: false,
         is_read_only: false,
         is_cutover: false,
+        assumes_missing: false,
     };
     /// Gives the remote a backup's positions.
     pub const RESTORE: Self =
@@ -34,6 +37,8 @@ impl Purpose {
     pub const SWITCH: Self = Self { is_cutover: true, ..Self::RESTORE };
     /// Compares them as they are.
     pub const DRY_RUN: Self = Self { is_read_only: true, ..Self::SWITCH };
+    /// Compares them as a switch would find them.
+    pub const REHEARSAL: Self = Self { assumes_missing: true, ..Self::DRY_RUN };
 
     /// As [`SubscriptionSync::new`].
     pub fn sync(self, remote: &PulsarRemote, topic: &str, sender: &str) -> SubscriptionSync {
