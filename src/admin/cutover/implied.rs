@@ -1,8 +1,24 @@
 //! Whether a cut-over carries each topic's policies and permissions.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use georepl_replicator::pulsar::partition_of;
+
+use super::mode::Scope;
+
+/// A new `replicate` creates its first anchor within this time.
+const FIRST_ANCHOR_TIME: Duration = Duration::from_secs(2);
+/// It connects to the others, and stores its options, within this time.
+const START_TIME: Duration = Duration::from_secs(10);
+
+/// What a partition's anchor says of `replicate`.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Earlier {
+    /// `None` until a run has stored its options.
+    pub(super) flags: Option<Flags>,
+    pub(super) is_connected: bool,
+}
 
 /// The values of `--policies` and `--permissions`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -17,6 +33,21 @@ impl Flags {
             policies: self.policies || other.policies,
             permissions: self.permissions || other.permissions,
         }
+    }
+}
+
+/// For how long a cut-over waits for a `replicate` that may have started just before it.
+pub(super) fn start_time(partitions: &[Earlier], scope: Scope) -> Duration {
+    let is_starting = |it: &Earlier| match it.is_connected {
+        true => it.flags.is_none(),
+        false => scope == Scope::Consumers,
+    };
+    if partitions.iter().any(is_starting) {
+        START_TIME
+    } else if partitions.iter().all(|it| it.flags.is_none()) {
+        FIRST_ANCHOR_TIME
+    } else {
+        Duration::ZERO
     }
 }
 

@@ -65,9 +65,14 @@ impl Run<'_> {
             {
                 // An idle replication does not notice that the remote has deleted an inactive topic.
                 if facts.remote_survey().topic == RemoteTopic::Missing {
-                    self.client
-                        .revive(&facts.remote_topic, self.partition_count(topic).await?)
-                        .await?;
+                    let count = self.partition_count(topic).await?;
+                    match self.client.revive(&facts.remote_topic, count).await {
+                        // One that has just started may still be creating the namespace.
+                        Err(error) if it.owner.is_some() => {
+                            return Err(Error::new(ErrorKind::Unreachable, error));
+                        }
+                        revived => revived?,
+                    }
                 }
                 let copied = self.client.copy_schemas(&self.remote.topic_name(topic)).await;
                 return match copied {

@@ -2,15 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use futures::FutureExt;
 use georepl_replicator::pulsar::__private::{Reading, require_termination};
+use tokio::time::sleep;
 
-use super::super::implied::{Flags, implied};
+use super::super::implied::{Earlier, Flags, implied, start_time};
 use super::run::{Run, recorded_flags};
 use crate::error::{Error, ErrorKind};
 use crate::manager::Retries;
 use crate::source::RunOptions;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Run<'_> {
     pub(super) async fn list(&self) -> Result<BTreeSet<String>, Error> {
@@ -35,24 +39,36 @@ impl Run<'_> {
         }
         let all = Vec::from_iter(names.iter().cloned());
         let admin = self.show_step("reading the anchors");
-        let earlier = admin.for_topics(&all, |it| self.earlier(it).boxed()).await?;
+        let earlier = loop {
+            let earlier = admin.for_topics(&all, |it| self.earlier(it).boxed()).await?;
+            if self.start.elapsed()
+                >= start_time(&earlier, self.request.scope).min(self.time_left() / 2)
+            {
+                break earlier.into_iter().map(|it| it.flags);
+            }
+            sleep(POLL_INTERVAL).await;
+        };
         let given = Flags { policies: self.remote.policies, permissions: self.remote.permissions };
         *self.flags.lock() = implied(&BTreeMap::from_iter(all.into_iter().zip(earlier)), given);
         Ok(names)
     }
 
-    /// The flags of the earlier runs. The examination reports an anchor that cannot be read.
-    async fn earlier(&self, topic: String) -> Option<Flags> {
+    /// The examination reports an anchor that cannot be read.
+    async fn earlier(&self, topic: String) -> Earlier {
         let mut retries = Retries::default();
         loop {
             let anchor = self.anchor(&topic, &Reading::default()).await;
             if !retries.follow(anchor.as_ref().err()).await {
-                let anchor = anchor.ok()??;
+                let Ok(Some(anchor)) = anchor else { return Earlier::default() };
                 // An interrupted run may have left an anchor without its options.
+                let there = RunOptions::of(&anchor.progress).topic;
                 let differs =
-                    RunOptions::of(&anchor.progress).topic? != self.remote.topic_name(&topic);
+                    there.as_ref().is_some_and(|it| *it != self.remote.topic_name(&topic));
                 self.has_other_map.fetch_or(differs, Ordering::Relaxed);
-                return Some(recorded_flags(&anchor));
+                return Earlier {
+                    flags: there.map(|_| recorded_flags(&anchor)),
+                    is_connected: anchor.owner.is_some(),
+                };
             }
         }
     }

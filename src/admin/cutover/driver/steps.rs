@@ -152,9 +152,17 @@ impl Partition<'_, '_> {
         self.anchor = self.run.anchor(&self.facts.topic, &self.readings.source).await?;
         let earlier = self.anchor.as_ref().map(|it| RunOptions::of(&it.progress).subscriptions);
         self.facts.on_admission(earlier.unwrap_or_default());
-        self.facts.carries_policies = self.run.flags_of(&self.facts.topic).policies;
+        self.adopt_flags();
         self.facts.exclusion = self.exclusion().await?;
         Ok(())
+    }
+
+    /// A replication may have stored its options since the run began.
+    fn adopt_flags(&mut self) {
+        let mut all = self.run.flags.lock();
+        let flags = all.entry(self.facts.topic.clone()).or_default();
+        *flags = flags.or(self.anchor.as_ref().map(recorded_flags).unwrap_or_default());
+        self.facts.carries_policies = flags.policies;
     }
 
     async fn exclusion(&self) -> Result<Option<Exclusion>, Error> {
@@ -192,12 +200,6 @@ impl Partition<'_, '_> {
         let (run, facts) = (self.run, &self.facts);
         if let Some(anchor) = &self.anchor {
             run.source.check_sender(&anchor.notes, &anchor.progress)?;
-            let flags = run.flags_of(&facts.topic);
-            if flags.or(recorded_flags(anchor)) != flags {
-                return Err(Error::other(
-                    "the options of its replication were not readable at the start",
-                ));
-            }
         }
         let (anchor, failure) = match (run.request.mode, self.anchor.take()) {
             (Mode::Rehearse, None) => {
@@ -219,6 +221,7 @@ impl Partition<'_, '_> {
             has_filtered: Notes::parse(&anchor.notes).has_filtered,
             is_running: run.is_running(facts, anchor),
         });
+        self.adopt_flags();
         Ok(Replication { anchor, failure, lost_copies: self.lost_copies().await? })
     }
 

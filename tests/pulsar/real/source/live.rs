@@ -341,3 +341,17 @@ fn rehearsal_is_not_ready_for_a_topic_that_the_switch_could_not_create() {
     assert!(route.blocked(" --rehearse").contains(&"not-copied".into()));
     route.cutover(" --rehearse --policies", 0);
 }
+
+#[test]
+fn cutover_can_start_together_with_replicate() {
+    for options in ["", " --rehearse", " --consumers-only"] {
+        let route = Route::west_only(&SHARED);
+        route.with_holes();
+        route.topic("empty");
+        let _following = route
+            .shell
+            .spawn(&route.line("replicate", &route.all("--policies --subscriptions --follow")));
+        let report = route.cutover(options, 0);
+        assert!(!report["not_carried"].to_string().contains("policies"), "{report}");
+    }
+}
