@@ -28,8 +28,8 @@ use georepl_replicator::{EmbeddedTopic, position_text as text};
 
 #[cfg(feature = "pulsar")]
 pub use self::cutover::{
-    Blocker, BlockerReason, Cutover, CutoverOptions, CutoverProgress, PartitionEvidence,
-    SubscriptionEvidence,
+    Blocker, BlockerReason, Cutover, CutoverOptions, CutoverProgress, DowntimeEstimate,
+    PartitionEvidence, SubscriptionEvidence,
 };
 pub use self::ledgers::{
     Ensemble, FragmentCheck, LedgerCheck, LedgerInfo, Ledgers, Quorums, Replicas,

@@ -10,7 +10,8 @@ pub use super::client::admin::{Reading, Readings};
 pub use super::failover::batches::Applications;
 pub use super::failover::compaction::{Tables, Unshared};
 pub use super::failover::sync::{CutoverSync, Purpose, Round};
-use super::failover::{Clients, Compaction, Positions, Subscriptions, TopicStart};
+pub use super::failover::workload::ReadTimes;
+use super::failover::{Clients, Compaction, Positions, Settlement, Subscriptions, TopicStart};
 use super::policies::Policies;
 use super::source::{CursorError, Machine, TopicState};
 use super::{PulsarError, PulsarRemote, PulsarSource, Threat};
@@ -48,6 +49,15 @@ pub async fn lasting_differences(
     partitions: u32,
 ) -> Result<Vec<String>, VerifyError> {
     remote.compare_metadata(topic, partitions, true).await
+}
+
+/// How long the last pass would read a partition, after this handover beside running applications.
+pub async fn read_times(
+    source: &PulsarSource,
+    topic: &str,
+    settlement: &Settlement,
+) -> Result<ReadTimes, PulsarError> {
+    settlement.workload.times(source, topic).await
 }
 
 /// The steps that can use a reading.

@@ -2,6 +2,7 @@
 
 mod attendance;
 mod driver;
+mod estimate;
 mod facts;
 mod found;
 mod growth;
@@ -21,8 +22,8 @@ use self::implied::Flags;
 use self::machine::Machine;
 use self::mode::{Mode, Request, Scope};
 pub use self::report::{
-    Blocker, BlockerReason, Cutover, CutoverOptions, CutoverProgress, PartitionEvidence,
-    SubscriptionEvidence,
+    Blocker, BlockerReason, Cutover, CutoverOptions, CutoverProgress, DowntimeEstimate,
+    PartitionEvidence, SubscriptionEvidence,
 };
 use self::verdict::decide;
 use super::Admin;
@@ -76,7 +77,7 @@ impl Admin {
                     "the source cannot be terminated while its producers stay",
                 ));
             }
-            options.progress.send_modify(|it| it.ready = false);
+            options.progress.send_modify(|it| (it.ready, it.estimate) = (false, None));
             let mut machine = Machine::new(request);
             run.drive(&mut machine).await;
             Ok(answer(&run, request, &machine))
@@ -96,6 +97,7 @@ fn answer(run: &Run<'_>, request: Request<'_>, machine: &Machine<'_>) -> Cutover
             mode => mode.waits().then(|| run.was_ready()),
         },
         downtime_seconds: run.downtime().map(|time| time.as_secs_f64()),
+        estimate: run.estimate(),
         stop_inferred: machine.is_stop_inferred(),
         consumers_only: request.scope == Scope::Consumers,
         dry_run: !request.mode.writes(),

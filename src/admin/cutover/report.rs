@@ -59,6 +59,20 @@ pub struct CutoverProgress {
     pub connections: usize,
     /// What has gone wrong since `ready`, until a later pass succeeds.
     pub problem: Option<String>,
+    /// It is set just before `ready`, unless the source has failed to respond.
+    pub estimate: Option<DowntimeEstimate>,
+}
+
+/// Roughly how long a cut-over takes from the stop of the applications to its answer.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct DowntimeEstimate {
+    /// All parts together.
+    pub seconds: f64,
+    /// What takes longest, in words.
+    pub largest_part: String,
+    /// How long that takes.
+    pub largest_part_seconds: f64,
 }
 
 /// Whether the applications can move to the remote, with the evidence.
@@ -73,6 +87,9 @@ pub struct Cutover {
     /// In a run that waits: from when it last saw an application to the answer.
     #[serde(default)]
     pub downtime_seconds: Option<f64>,
+    /// As of `ready`.
+    #[serde(default)]
+    pub estimate: Option<DowntimeEstimate>,
     /// Only the applications' absence suggests that they have stopped. Make sure of that before you move them.
     #[serde(default)]
     pub stop_inferred: bool,

@@ -281,7 +281,7 @@ impl Judge<'_> {
                 && self.request.mode == Mode::Rehearse
                 && self.request.scope == Scope::All
             {
-                return self.warn("it was never replicated, so cutover has to copy it first");
+                return self.warn("it was never replicated, so cutover has to copy it first; the estimate leaves out its backlog");
             }
             let never = Finding::new("failed", "it was never replicated; run replicate first");
             return self.block_for(Reason::NotCopied, failure.as_ref().unwrap_or(&never));

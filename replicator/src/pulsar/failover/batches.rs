@@ -10,7 +10,7 @@ use georepl_cursor::Place;
 
 use super::delivery::{Delivery, PREFETCH, receive};
 use super::guest::{self, Received};
-use super::runs::plus;
+use super::runs::{entries_in, plus};
 use super::topic::Topic;
 use crate::pulsar::PulsarError;
 use crate::pulsar::client::admin::{Policy, SubscriptionStats};
@@ -130,7 +130,7 @@ impl Backlog<'_> {
 
     /// The source has no partly acknowledged batch after this place, if a consumer has last asked for messages
     /// at `flow_ms`. An unload resets that to 0.
-    pub(super) fn unread_end(&self, flow_ms: u64) -> Place {
+    fn unread_end(&self, flow_ms: u64) -> Place {
         let end = self
             .runs
             .iter()
@@ -145,8 +145,14 @@ impl Backlog<'_> {
         }
     }
 
+    /// The entries that the switch would receive at the source. `flow_ms` may be older than the inspection.
+    pub(super) fn left_to_read(&self, flow_ms: u64) -> u64 {
+        let flow_ms = self.inspection.map_or(flow_ms, |it| it.flow_ms.max(flow_ms));
+        entries_in(self.before(self.unread_end(flow_ms)))
+    }
+
     /// The source's entries before a place.
-    pub(super) fn before(&self, end: Place) -> Vec<Range<Place>> {
+    fn before(&self, end: Place) -> Vec<Range<Place>> {
         let earlier = self.runs.iter().filter(|(_, run)| run.start < end);
         earlier.map(|(_, run)| run.start..run.end.min(end)).collect()
     }

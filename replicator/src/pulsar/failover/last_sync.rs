@@ -16,6 +16,7 @@ use super::runs::entries_in;
 use super::scans::{Census, Findings};
 use super::subscriptions::Positions;
 use super::topic::Topic;
+use super::workload::Workload;
 use crate::pulsar::PulsarError;
 use crate::pulsar::client::acked::Acked;
 use crate::pulsar::client::admin::{AdminError, BATCH_INDEX_ACKS, InternalStats, Readings};
@@ -120,6 +121,11 @@ impl LastSync<'_> {
             has_uncompacted: census.has_uncompacted,
             copies_end: (!self.machines.is_empty()).then_some(census.copies_end),
             has_lower_ids: self.view.is_some_and(|remote| remote.end < positions.ledgers.end()),
+            workload: Workload {
+                sample: census.sample,
+                backlogs: Vec::new(),
+                has_table: positions.has_compactor,
+            },
             ..Settlement::default()
         };
         let mut exceeded_limits = self.exceeded_limits().await?;
@@ -143,7 +149,14 @@ impl LastSync<'_> {
                 {
                     settled.exceeded_limit = self.why_batches_repeat(source).await?;
                 }
-                settled.unread_batches = self.why_unreadable(source, name, result).await?;
+                if let Some(backlog) = self.batched_backlog(name, result).await? {
+                    settled.unread_batches = self.why_unreadable(source, &backlog).await?;
+                    let flow_ms = positions.flows.get(name).copied().unwrap_or_default();
+                    let entries = backlog.left_to_read(flow_ms);
+                    if entries > 0 && source.keeps_partial_acks().await? != Some(false) {
+                        settlement.workload.backlogs.push(entries);
+                    }
+                }
             } else if !in_use.contains(name)
                 && let Some(backlog) = self.batched_backlog(name, result).await?
                 && !self.is_untouched(source, &backlog).await?
@@ -233,10 +246,8 @@ impl LastSync<'_> {
     async fn why_unreadable(
         &self,
         source: &Topic,
-        name: &str,
-        result: &Synced,
+        backlog: &Backlog<'_>,
     ) -> Result<Option<String>, PulsarError> {
-        let Some(backlog) = self.batched_backlog(name, result).await? else { return Ok(None) };
         match backlog.unused(&source.using(&self.readings.source)).await {
             Err(error) if error.is_transient() => Err(error),
             checked => Ok(checked.err().map(|error| error.to_string())),

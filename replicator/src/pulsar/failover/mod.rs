@@ -11,6 +11,7 @@ mod place_text;
 mod arrival;
 mod limits;
 mod origin;
+pub(super) mod workload;
 
 mod report;
 

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::arrival::Arrival;
 use super::place_text;
+use super::workload::Workload;
 use crate::pulsar::client::acked::Acked;
 use crate::pulsar::client::ledgers::{Ledgers, ORIGIN};
 
@@ -90,6 +91,8 @@ pub struct Settlement {
     pub copies_end: Option<Place>,
     /// What GO adds to the remote's topic.
     pub(super) record: Option<Record>,
+    /// What a handover beside running applications leaves to the last one.
+    pub(crate) workload: Workload,
 }
 
 #[derive(Clone, Debug)]

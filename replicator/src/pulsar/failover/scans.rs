@@ -11,6 +11,7 @@ use super::origin::TopicStart;
 use super::runs::Runs;
 use super::subscriptions::Positions;
 use super::topic::Topic;
+use super::workload::Sample;
 use crate::message::Facts;
 use crate::pulsar::PulsarError;
 use crate::pulsar::client::ledgers::{Ledgers, ORIGIN};
@@ -50,6 +51,7 @@ pub(super) struct Census {
     pub(super) has_uncompacted: bool,
     /// How far the source and the remote were compacted during the scans.
     pub(super) horizons: (Place, Place),
+    pub(super) sample: Sample,
 }
 
 impl Census {
@@ -62,6 +64,7 @@ impl Census {
             copies_end: ORIGIN,
             uneven_end: ORIGIN,
             has_uncompacted: false,
+            sample: Sample::default(),
         }
     }
 }
@@ -173,6 +176,9 @@ impl Scans<'_> {
             if entry.origin.is_none() && (copy.is_sent() || copy.is_own || may_be_renamed) {
                 self.found.unmatched.insert(entry.at, entry.at);
             } else if let Some(census) = &mut self.found.census {
+                census.sample.entries += 1;
+                census.sample.messages += u64::from(facts.messages());
+                census.sample.bytes += facts.frame().payload().len() as u64;
                 match (entry.origin, copy.route) {
                     (Some(_), _) => {
                         census.copies_end = census.copies_end.max(Place::after(entry.at))

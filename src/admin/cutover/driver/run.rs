@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::super::attendance::Attendance;
 use super::super::implied::Flags;
 use super::super::mode::Request;
-use super::super::report::CutoverOptions;
+use super::super::report::{CutoverOptions, DowntimeEstimate};
 use crate::admin::Admin;
 use crate::error::Error;
 use crate::manager::pulsar::PolicySync;
@@ -124,6 +124,10 @@ impl<'a> Run<'a> {
 
     pub(in super::super) fn was_ready(&self) -> bool {
         self.options.progress.borrow().ready
+    }
+
+    pub(in super::super) fn estimate(&self) -> Option<DowntimeEstimate> {
+        self.options.progress.borrow().estimate.clone()
     }
 
     /// `None` unless it has seen an application, and all have left.

@@ -88,6 +88,9 @@ fn write(
     if let Some(seconds) = report.downtime_seconds {
         writeln!(out, "{seconds:.1} s from the last disconnection to this answer")?;
     }
+    if report.dry_run && report.ready == Some(true) {
+        writeln!(out, "{}", waiting::describe_downtime(report.estimate.as_ref()))?;
+    }
     let (answer, health) = match (report.dry_run, report.ready, report.go) {
         (true, Some(true), _) => ("READY", Health::Healthy),
         (true, Some(false), _) => ("NOT READY", Health::Unhealthy),

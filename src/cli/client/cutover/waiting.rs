@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use futures::future::Fuse;
+use georepl::admin::DowntimeEstimate;
 use serde_json::Value;
 
 use super::super::connection::{Connection, Response, Spinner};
@@ -121,9 +122,18 @@ impl Announcer {
         }
         self.is_ready = true;
         self.log = ProgressLog::default();
+        let estimate = serde_json::from_value(state["estimate"].clone()).ok();
+        say(describe_downtime(estimate.as_ref()));
         let out: &mut dyn Write = if self.is_json { &mut io::stderr() } else { &mut io::stdout() };
         // The switch goes on if a script has closed the pipe.
         let _ = writeln!(out, "{READY}");
         self.prompt.into_iter().for_each(say);
     }
+}
+
+pub(super) fn describe_downtime(estimate: Option<&DowntimeEstimate>) -> String {
+    let Some(DowntimeEstimate { seconds, largest_part, .. }) = estimate else {
+        return "the downtime is unknown, because a request to the source has failed".into();
+    };
+    format!("estimated downtime: about {} s; the largest part is {largest_part}", seconds.ceil())
 }

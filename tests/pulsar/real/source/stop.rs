@@ -98,3 +98,21 @@ fn shared_consumer_can_return_while_georepl_receives_its_backlog() {
     });
     leave();
 }
+
+#[test]
+fn rehearsal_names_a_dispatch_rate_that_prolongs_the_downtime() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    route.admin(format!("subscribe {topic} app"));
+    SHARED.java(format!("produce west {topic} --count 3000 --batch 100"));
+    route.consume(&topic, "app --count 1");
+    route.shell.run(&route.line("replicate --subscriptions", &topic), 0);
+    assert_eq!(route.cutover(" --rehearse", 0)["estimate"]["largest_part"], "checking 1 partition");
+
+    // The rehearsal's own reads fit into one period.
+    let rate = json!({ "dispatchThrottlingRateInMsg": 30_000, "dispatchThrottlingRateInByte": -1, "ratePeriodInSecond": 6000 });
+    route.set("west", &route.space(), &format!("POST subscriptionDispatchRate {rate}"));
+    let estimate = route.cutover(" --rehearse", 0)["estimate"].take();
+    assert!(estimate["largest_part"].to_string().contains("dispatch rate"), "{estimate}");
+    assert_eq!(estimate["largest_part_seconds"].as_f64().unwrap().round(), 600.0);
+}

@@ -35,7 +35,9 @@ pub(crate) use self::internal_stats::{
 };
 pub(crate) use self::paths::{escaped, namespace_path, topic_path, topic_resource};
 pub(crate) use self::policies::{EffectivePolicies, Policy, rules_out_policy};
-pub(crate) use self::policy_values::{DispatchRate, Inactivity, QUOTAS, Quota, Quotas, Retention};
+pub(crate) use self::policy_values::{
+    DispatchRate, Inactivity, QUOTAS, Quota, Quotas, Retention, Throughput,
+};
 pub use self::reading::{Reading, Readings};
 pub(crate) use self::stats::{Client, Creation, Filtered, SubscriptionStats, TopicStats};
 pub(crate) use self::transport::Reply;

@@ -9,7 +9,9 @@ use tokio::time::Instant;
 use super::Admin;
 use super::error::AdminError;
 use super::paths::{namespace_path, topic_resource};
-use super::policy_values::{DispatchRate, Inactivity, QUOTAS, Quotas, Retention, positive};
+use super::policy_values::{
+    DispatchRate, Inactivity, QUOTAS, Quotas, Retention, Throughput, positive,
+};
 use super::topics::SHARED_TIME;
 use crate::partition::root;
 use crate::pulsar::client::error::one_line;
@@ -116,6 +118,13 @@ impl<'a> EffectivePolicies<'a> {
 
     pub(crate) async fn dispatch_rate(self) -> Result<Policy<DispatchRate>, AdminError> {
         Ok(self.raw("subscriptionDispatchRate").await?.parse(DispatchRate::parse))
+    }
+
+    /// The dispatch rates of the topic and of its subscriptions, as far as the role sees them.
+    pub(crate) async fn throughputs(self) -> Result<Vec<Throughput>, AdminError> {
+        let policies =
+            [self.raw("dispatchRate").await?, self.raw("subscriptionDispatchRate").await?];
+        Ok(policies.into_iter().filter_map(|it| it.parse(Throughput::parse).if_set()).collect())
     }
 
     pub(crate) async fn entry_filters(self) -> Result<Policy<String>, AdminError> {

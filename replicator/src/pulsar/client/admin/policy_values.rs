@@ -42,6 +42,24 @@ pub(crate) struct DispatchRate {
     pub(crate) period_seconds: u64,
 }
 
+/// The limits of a dispatch rate, per second.
+#[derive(Clone, Copy)]
+pub(crate) struct Throughput {
+    pub(crate) messages: Option<f64>,
+    pub(crate) bytes: Option<f64>,
+}
+
+impl Throughput {
+    pub(super) fn parse(policy: &Value) -> Option<Self> {
+        let seconds = positive(&policy["ratePeriodInSecond"])? as f64;
+        let rate = |field| Some(positive(&policy[field])? as f64 / seconds);
+        Some(Self {
+            messages: rate("dispatchThrottlingRateInMsg"),
+            bytes: rate("dispatchThrottlingRateInByte"),
+        })
+    }
+}
+
 impl Retention {
     pub(super) fn parse(policy: &Value) -> Option<Self> {
         let minutes = policy["retentionTimeInMinutes"].as_i64()?;
