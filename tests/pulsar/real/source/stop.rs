@@ -55,8 +55,11 @@ fn topic_that_grows_without_a_connected_producer_is_in_use() {
     let is_named = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
+            let mut end = 6;
             until("the job to be named", || {
-                route.produce(&topic, 6..7);
+                route.produce(&topic, end..end + 1);
+                end += 1;
+                route.arrive(&topic, 0..end);
                 is_named.load(Ordering::Relaxed).then_some(())
             });
         });
