@@ -161,3 +161,6 @@ impl<'a> Machine<'a> {
         self.phase = None;
     }
 }
+
+#[cfg(test)]
+mod tests;
