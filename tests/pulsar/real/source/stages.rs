@@ -10,7 +10,7 @@ impl Route<'_> {
         self.admin(format!("subscribe {topic} view"));
         update("west", &topic, 0..6);
         self.admin(format!("compact {topic}"));
-        self.consume(&topic, "view --count 3 --compacted");
+        self.consume(&topic, "view --count 3 --compacted --cumulative");
         topic
     }
 

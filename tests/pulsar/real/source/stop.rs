@@ -36,13 +36,15 @@ fn only_enter_or_a_successful_command_declares_the_stop() {
     let failed = route.stop_with(&topic, "exit 3");
     assert_eq!(failed.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&failed.stderr).contains("exit status: 3"), "{failed:?}");
-    assert!(!route.show("east", &topic, "properties").to_string().contains("georepl"));
+    assert!(
+        !route.show("east", &topic, "internalStats").to_string().contains("georepl.moved-from")
+    );
 
     let stopped = route.stop_with(&topic, "echo stopping | tee stopped");
     let report: Value = serde_json::from_slice(&stopped.stdout).unwrap();
     assert_eq!([&report["go"], &report["stop_inferred"]], [true, false]);
     assert!(route.shell.0.path().join("stopped").exists());
-    assert!(route.show("east", &topic, "properties").to_string().contains("georepl"));
+    assert!(route.show("east", &topic, "internalStats").to_string().contains("georepl.moved-from"));
     assert_eq!(route.deliveries("east", &topic, "app"), [1, 4, 5]);
 }
 
