@@ -13,7 +13,7 @@ use crate::error::Error;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
 pub struct Options {
-    pub(super) until_drained: bool,
+    pub(crate) until_drained: bool,
     pub(super) until_deleted: bool,
     pub(super) stop_when_blocked: bool,
     pub(super) restore: bool,

@@ -215,11 +215,13 @@ impl Run<'_> {
         let flags = self.flags_of(&facts.topic);
         // The retention comes before any message. Without one, the policies are a later step.
         let prepares = anchor.is_none_or(|it| recorded_flags(it) != flags || it.backlog > 0);
+        // One that follows replaces the stored options, which the next cut-over needs.
+        let follows = !options.until_drained;
         let remote = &self
             .remote
             .clone()
             .subscriptions(self.selection_to_store(facts))
-            .policies(flags.policies && prepares)
+            .policies(flags.policies && (prepares || follows))
             .permissions(flags.permissions);
         let forwards =
             self.options.forward || anchor.is_some_and(|it| RunOptions::of(&it.progress).forwards);

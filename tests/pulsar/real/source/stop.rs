@@ -29,6 +29,7 @@ impl Route<'_> {
 fn only_enter_or_a_successful_command_declares_the_stop() {
     let route = Route::new(&SHARED);
     let topic = route.with_holes();
+    route.shell.run(&route.line("replicate --policies --subscriptions", &topic), 0);
     let (is_go, said) = route.wait(&format!("{topic} --confirm")).answer();
     assert!(!is_go && said.contains("was not confirmed"), "{said}");
 
@@ -43,6 +44,7 @@ fn only_enter_or_a_successful_command_declares_the_stop() {
     let stopped = route.stop_with(&topic, "echo stopping | tee stopped");
     let report: Value = serde_json::from_slice(&stopped.stdout).unwrap();
     assert_eq!([&report["go"], &report["stop_inferred"]], [true, false]);
+    assert!(!report["not_carried"].to_string().contains("policies"), "{report}");
     assert!(route.shell.0.path().join("stopped").exists());
     assert!(route.show("east", &topic, "internalStats").to_string().contains("georepl.moved-from"));
     assert_eq!(route.deliveries("east", &topic, "app"), [1, 4, 5]);
