@@ -71,6 +71,8 @@ struct Pending {
     consumed: Place,
     acks: Acks,
     attempts: u32,
+    /// The remote's position when they were sent.
+    mark_delete: Option<Place>,
     /// The remote's local message that holds the mark-delete position back.
     blocker: Option<Position>,
 }
@@ -245,7 +247,13 @@ impl SubscriptionSync {
                 }
                 pending.insert(
                     name.as_str(),
-                    Pending { consumed, acks: Acks::default(), attempts: 0, blocker: None },
+                    Pending {
+                        consumed,
+                        acks: Acks::default(),
+                        attempts: 0,
+                        mark_delete: None,
+                        blocker: None,
+                    },
                 );
             }
             let mut latest = None;
@@ -598,7 +606,13 @@ impl SubscriptionSync {
             self.remote.subscribe(name).await?;
         }
         if let Some(last) = acks.through {
-            self.remote.ack_through(name, last).await?;
+            // A broker's search for the position can end early, so that each expiry passes only one entry.
+            let now = self.mark_delete(name);
+            let fell_short =
+                std::mem::replace(&mut state.mark_delete, now) < now && state.attempts > 1;
+            if !fell_short || Box::pin(self.remote.ack_as_consumer(name, last)).await.is_err() {
+                self.remote.ack_through(name, last).await?;
+            }
         }
         if !acks.each.is_empty() {
             Box::pin(self.remote.ack_each(name, &acks.each)).await?;

@@ -164,6 +164,19 @@ impl Topic {
         Err(error.into())
     }
 
+    /// As [`ack_through`](Self::ack_through), as an Exclusive consumer that receives nothing.
+    pub(super) async fn ack_as_consumer(
+        &self,
+        name: &str,
+        last: Position,
+    ) -> Result<(), PulsarError> {
+        let seat = self
+            .attach_as(Subscribe::durable(&self.name, name), &[EXCLUSIVE], &Arc::default())
+            .await?;
+        seat.ack_cumulative(id_before(Place::after(last)), &[]);
+        seat.leave().await
+    }
+
     /// Sends individual acknowledgements as a consumer that receives nothing.
     pub(super) async fn ack_each(
         &self,
