@@ -114,12 +114,33 @@ async fn run(line: &str) -> io::Result<ExitStatus> {
     status
 }
 
+/// A shell does not pass a signal on to the script that it waits for. Parents come first.
+fn with_descendants(root: Pid) -> Vec<Pid> {
+    let listing = Command::new("ps").args(["-A", "-o", "pid=", "-o", "ppid="]).output();
+    let listing = listing.map(|it| it.stdout).unwrap_or_default();
+    let parse = |line: &str| {
+        let mut ids = line.split_whitespace().map(|id| Pid::from_raw(id.parse().ok()?));
+        Some((ids.next()??, ids.next()??))
+    };
+    let mut others = Vec::from_iter(String::from_utf8_lossy(&listing).lines().filter_map(parse));
+    let mut found = vec![root];
+    while let Some(index) = others.iter().position(|(_, parent)| found.contains(parent)) {
+        found.push(others.swap_remove(index).0);
+    }
+    found
+}
+
 impl Drop for Running {
     fn drop(&mut self) {
         let Some(id) = self.id else { return };
-        let kill = if self.has_own_group { kill_process_group } else { kill_process };
-        // It may have just exited.
-        let _ = kill(id, Signal::TERM);
+        // A process may have just exited.
+        if self.has_own_group {
+            let _ = kill_process_group(id, Signal::TERM);
+        } else {
+            for id in with_descendants(id) {
+                let _ = kill_process(id, Signal::TERM);
+            }
+        }
         say(
             "the stop command has not finished, and has got SIGTERM; check which applications still run",
         );
