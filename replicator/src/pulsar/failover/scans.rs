@@ -176,9 +176,7 @@ impl Scans<'_> {
             if entry.origin.is_none() && (copy.is_sent() || copy.is_own || may_be_renamed) {
                 self.found.unmatched.insert(entry.at, entry.at);
             } else if let Some(census) = &mut self.found.census {
-                census.sample.entries += 1;
-                census.sample.messages += u64::from(facts.messages());
-                census.sample.bytes += facts.frame().payload().len() as u64;
+                census.sample.add(facts);
                 match (entry.origin, copy.route) {
                     (Some(_), _) => {
                         census.copies_end = census.copies_end.max(Place::after(entry.at))

@@ -1,14 +1,21 @@
 //! What the last pass of a cut-over has to read at the source, and how long that takes.
 
+use std::ops::ControlFlow;
 use std::time::Duration;
 
+use super::origin::TopicStart;
+use super::topic::Topic;
+use crate::message::Facts;
 use crate::pulsar::client::admin::Throughput;
+use crate::pulsar::client::ledgers::ORIGIN;
 use crate::pulsar::{PulsarError, PulsarSource};
 
 /// What georepl receives from a small cluster.
 const UNTHROTTLED: Throughput = Throughput { messages: Some(200_000.0), bytes: Some(30e6) };
 /// For the consumers that georepl connects to both clusters.
 const READ_OVERHEAD: Duration = Duration::from_millis(50);
+
+const SAMPLED_ENTRIES: u64 = 10;
 
 /// Of some entries of the topic.
 #[derive(Clone, Copy, Debug, Default)]
@@ -39,6 +46,12 @@ pub struct ReadTimes {
 }
 
 impl Sample {
+    pub(super) fn add(&mut self, entry: &Facts<'_>) {
+        self.entries += 1;
+        self.messages += u64::from(entry.messages());
+        self.bytes += entry.frame().payload().len() as u64;
+    }
+
     fn time(self, entries: u64, rate: Throughput) -> Duration {
         let factor = entries as f64 / self.entries.max(1) as f64;
         let seconds =
@@ -68,9 +81,17 @@ impl Workload {
         times.backlogs = self.backlogs.iter().map(|entries| read(self.sample, *entries)).sum();
         if self.has_table {
             let stats = source.admin().internal_stats(topic).await?;
-            let entries = stats.entries().max(1);
-            let unbatched = Sample { entries, messages: entries, bytes: stats.bytes };
-            let sample = if self.sample.entries > 0 { self.sample } else { unbatched };
+            let mut sample = Sample::default();
+            let visit = |_, entry: &Facts<'_>| {
+                sample.add(entry);
+                if sample.entries < SAMPLED_ENTRIES {
+                    ControlFlow::Continue(())
+                } else {
+                    ControlFlow::Break(())
+                }
+            };
+            let (topic, span) = (Topic::at_source(source, topic), (ORIGIN, stats.ledgers.end()));
+            Box::pin(topic.read(true, span, ("", TopicStart::default()), visit)).await?;
             times.table = read(
                 sample,
                 stats.compacted + stats.ledgers.count(stats.horizon, stats.ledgers.end()),
