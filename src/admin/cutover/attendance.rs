@@ -25,6 +25,7 @@ pub(super) struct Attendance {
     /// The partitions that have had a connected application.
     present: BTreeMap<String, Presence>,
     growth: BTreeMap<String, Growth>,
+    pub(super) first_survey: Option<Instant>,
 }
 
 #[derive(Clone)]
@@ -51,6 +52,7 @@ impl Attendance {
         if !request.mode.waits() {
             return;
         }
+        self.first_survey.get_or_insert(now);
         let mut clients = applications(topic, survey, request);
         clients.retain(|it| !request.accepts(it.reason));
         survey.may_reconnect = self.on_clients(topic, now, survey.load, clients);

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use georepl_replicator::pulsar::partition_of;
 
-use super::mode::Scope;
+use super::mode::{Phase, Request, Scope};
 
-/// A new `replicate` creates its first anchor within this time.
+/// A new `replicate` usually creates its first anchor within this time.
 const FIRST_ANCHOR_TIME: Duration = Duration::from_secs(2);
 /// It connects to the others, and stores its options, within this time.
 const START_TIME: Duration = Duration::from_secs(10);
@@ -37,15 +37,16 @@ impl Flags {
 }
 
 /// For how long a cut-over waits for a `replicate` that may have started just before it.
-pub(super) fn start_time(partitions: &[Earlier], scope: Scope) -> Duration {
+pub(super) fn start_time(partitions: &[Earlier], request: Request<'_>) -> Duration {
     let is_starting = |it: &Earlier| match it.is_connected {
         true => it.flags.is_none(),
-        false => scope == Scope::Consumers,
+        false => request.scope == Scope::Consumers,
     };
     if partitions.iter().any(is_starting) {
         START_TIME
     } else if partitions.iter().all(|it| it.flags.is_none()) {
-        FIRST_ANCHOR_TIME
+        // The wait is downtime unless the applications still run.
+        if request.mode.first_phase() == Phase::Preparing { START_TIME } else { FIRST_ANCHOR_TIME }
     } else {
         Duration::ZERO
     }

@@ -19,7 +19,8 @@ impl Run<'_> {
         let may_grow_unseen = |it: &Survey| it.state.end.is_some() && !it.has_producer();
         let mut surveys = found.partitions.iter().filter_map(|it| it.source.done());
         if self.request.awaits_producers() && surveys.any(may_grow_unseen) {
-            sleep(QUIET_MIN.saturating_sub(self.start.elapsed()).min(self.time_left() / 2)).await;
+            let watched = self.attendance.lock().first_survey.unwrap_or(self.start).elapsed();
+            sleep(QUIET_MIN.saturating_sub(watched).min(self.time_left() / 2)).await;
         }
         let names = Vec::from_iter(found.partitions.iter().map(|it| it.topic.clone()));
         let survey = |topic: String| async move { self.survey_now(&topic, None).await }.boxed();

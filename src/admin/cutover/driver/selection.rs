@@ -41,8 +41,7 @@ impl Run<'_> {
         let admin = self.show_step("reading the anchors");
         let earlier = loop {
             let earlier = admin.for_topics(&all, |it| self.earlier(it).boxed()).await?;
-            if self.start.elapsed()
-                >= start_time(&earlier, self.request.scope).min(self.time_left() / 2)
+            if self.start.elapsed() >= start_time(&earlier, self.request).min(self.time_left() / 2)
             {
                 break earlier.into_iter().map(|it| it.flags);
             }

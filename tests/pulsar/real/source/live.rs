@@ -343,14 +343,15 @@ fn rehearsal_is_not_ready_for_a_topic_that_the_switch_could_not_create() {
 }
 
 #[test]
-fn cutover_can_start_together_with_replicate() {
+fn cutover_can_start_as_soon_as_replicate_has_an_anchor() {
     for options in ["", " --rehearse", " --consumers-only"] {
         let route = Route::west_only(&SHARED);
-        route.with_holes();
+        let topic = route.with_holes();
         route.topic("empty");
         let _following = route
             .shell
             .spawn(&route.line("replicate", &route.all("--policies --subscriptions --follow")));
+        route.until_noted(&topic, "consumers");
         let report = route.cutover(options, 0);
         assert!(!report["not_carried"].to_string().contains("policies"), "{report}");
     }
