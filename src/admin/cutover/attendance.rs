@@ -119,6 +119,11 @@ impl Attendance {
         self.growth.iter().filter(|(_, it)| it.is_in_use).map(|(topic, _)| topic)
     }
 
+    /// The partitions that have had a connected application.
+    pub(super) fn used(&self) -> Vec<String> {
+        self.present.keys().cloned().collect()
+    }
+
     pub(super) fn last_seen(&self) -> Option<Instant> {
         let grown = self.growth.values().filter_map(|it| it.grown);
         self.present.values().map(|it| it.seen).chain(grown).max()

@@ -59,6 +59,12 @@ impl Run<'_> {
             if !awaited.contains(&probe) {
                 stream::iter(awaited).for_each_concurrent(CONCURRENT_TOPICS, survey).await;
             }
+        } else {
+            // They may return before the stop is declared, while a pass still waits for the end of their outage.
+            let used = self.attendance.lock().used();
+            if let Some(topic) = fastrand::choice(used) {
+                survey(topic).await;
+            }
         }
         self.show_clients();
         Event::Polled
