@@ -115,6 +115,8 @@ pub(super) type Load = (u64, u64);
 #[derive(Clone, Default)]
 pub(super) struct SourceState {
     pub(super) end: Option<Place>,
+    /// Its compacted history has to be copied, also without an `end`.
+    pub(super) is_compacted: bool,
     /// By subscription. `None` for a partition that no client has used.
     pub(super) backlogs: Option<BTreeMap<String, i64>>,
 }
@@ -304,7 +306,7 @@ impl SourceState {
             .map(|it| (it.clone(), positions.backlog(it).cast_signed()));
         // The end of a compacted history moves with each trim.
         let end = positions.retained_end().filter(|it| it.entries > 0);
-        Self { end, backlogs: Some(backlogs.collect()) }
+        Self { end, is_compacted: positions.is_compacted, backlogs: Some(backlogs.collect()) }
     }
 
     /// Without the other subscriptions, and without what was published after the `baseline`.
@@ -317,7 +319,7 @@ impl SourceState {
         let names = positions.mark_deletes.keys().filter(|name| is_selected(name));
         let backlogs =
             names.map(|name| (name.clone(), positions.backlog_as_of(name, end.unwrap_or(ORIGIN))));
-        Self { end, backlogs: Some(backlogs.collect()) }
+        Self { end, is_compacted: positions.is_compacted, backlogs: Some(backlogs.collect()) }
     }
 
     pub(super) fn subscriptions(&self) -> impl Iterator<Item = &String> {
@@ -330,7 +332,7 @@ impl SourceState {
 
     /// Whether an anchor with this place and backlog has passed the end.
     pub(super) fn is_replicated(&self, place: Place, backlog: u64) -> bool {
-        backlog == 0 || self.end.is_some_and(|end| place >= end)
+        backlog == 0 || self.end.map_or(!self.is_compacted, |end| place >= end)
     }
 
     /// Trimming and a new ledger are no change.

@@ -358,7 +358,11 @@ impl Model<'_> {
         // As in `SourceState::of_consumers`, their state leaves out new messages.
         let end = if self.request.scope == Scope::All { topic.end } else { 1 };
         let backlogs = [("app".into(), end.cast_signed() - topic.acked.cast_signed())];
-        survey.state = SourceState { end: Some(place(end)), backlogs: Some(backlogs.into()) };
+        survey.state = SourceState {
+            is_compacted: false,
+            end: Some(place(end)),
+            backlogs: Some(backlogs.into()),
+        };
         survey.load = (topic.unloads, topic.added);
         self.attendance.on_survey(
             &index.to_string(),

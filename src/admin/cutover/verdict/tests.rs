@@ -18,7 +18,11 @@ fn place(entries: u64) -> Place {
 
 /// All 9 entries are copied, and the subscription `app` has a backlog of 4 on both sides.
 fn healthy() -> Facts {
-    let state = SourceState { end: Some(place(9)), backlogs: Some([("app".into(), 4)].into()) };
+    let state = SourceState {
+        is_compacted: false,
+        end: Some(place(9)),
+        backlogs: Some([("app".into(), 4)].into()),
+    };
     let source = Survey { state: state.clone(), ..Survey::default() };
     let anchor =
         Anchor { place: place(9), backlog: 0, gap: None, has_filtered: false, is_running: false };
@@ -316,4 +320,13 @@ fn consumers_move_first_only_beside_a_healthy_replication() {
         ),
     ];
     check(|request| (request.scope, request.selection) = (Scope::Consumers, &*APP), cases);
+}
+
+#[test]
+fn empty_partition_is_copied_although_its_first_message_has_arrived_since() {
+    let mut facts = healthy();
+    live(&mut facts).source.edit().state.end = None;
+    assert!(facts.is_copied());
+    facts.source.edit().state.is_compacted = true;
+    assert!(!facts.is_copied());
 }
