@@ -14,7 +14,7 @@ use super::super::mode::Scope;
 use super::super::report::CutoverOptions;
 use super::run::{Run, Started, recorded_flags};
 use crate::error::{Cause, Error, ErrorKind};
-use crate::finding::Finding;
+use crate::finding::{Finding, root};
 use crate::manager::assess::{Reason, paused, variant_of};
 use crate::manager::pulsar::Pair;
 use crate::manager::{Options, Replication};
@@ -123,6 +123,11 @@ impl Run<'_> {
         reading: &Reading,
     ) -> Result<Option<Finding>, Error> {
         let (topic, there) = (&*facts.topic, &*facts.remote_topic);
+        let count = self.partition_count(topic).await?;
+        if self.client.partitions(root(there)).await?.is_some_and(|it| (it == 0) != (count == 0)) {
+            let detail = "it is partitioned in only one cluster; choose another name with --map";
+            return Ok(Some(Finding::new("failed", detail)));
+        }
         if facts.remote_survey().topic != RemoteTopic::Missing {
             let pair = Pair {
                 source: self.source,
@@ -140,7 +145,6 @@ impl Run<'_> {
         if facts.carries_policies {
             return Ok(None);
         }
-        let count = self.partition_count(topic).await?;
         let creation = self.client.check_creation(there, count, &BTreeMap::new()).await;
         Ok((creation.grade == Grade::Failed).then(|| Finding::new("failed", creation.detail)))
     }

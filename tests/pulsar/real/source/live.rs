@@ -340,6 +340,11 @@ fn rehearsal_is_not_ready_for_a_topic_that_the_switch_could_not_create() {
     route.with_backlog("t");
     assert!(route.blocked(" --rehearse").contains(&"not-copied".into()));
     route.cutover(" --rehearse --policies", 0);
+
+    let route = Route::new(&SHARED);
+    route.create_partitions("t", 2);
+    SHARED.java(format!("produce east persistent://{}/t", route.namespace));
+    assert_eq!(route.blocked(" --rehearse"), ["not-copied"]);
 }
 
 #[test]
