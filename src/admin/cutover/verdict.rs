@@ -531,7 +531,11 @@ impl Judge<'_> {
             self.add(self.blocker(Reason::Differs, detail).variant("keyless"));
         }
         if let keys @ 1.. = table.keys {
-            let detail = format!("a table view at the remote would differ in {keys} keys");
+            let detail = format!(
+                "a table view at the remote would differ in {}; verify does not show keys that a producer has \
+                 changed there",
+                counted(keys, "key")
+            );
             self.add(self.blocker(Reason::Differs, detail).variant("keys"));
         }
     }

@@ -87,7 +87,7 @@ pub(super) fn progress(progress: &Value) -> String {
         return format!("{looked_at} of {} topics inspected", progress["of"]);
     }
     if let Some(connections @ 1..) = progress["connections"].as_u64() {
-        return format!("waiting for {connections} connections");
+        return format!("waiting for {}", counted(connections, "connection"));
     }
     if let Some(step) = progress["step"].as_str() {
         let [done, of, copied, compared] =

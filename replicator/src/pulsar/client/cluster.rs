@@ -237,6 +237,8 @@ pub(crate) async fn partitions(at: &Connection, topic: &str) -> Result<Option<u3
 
 /// As [`partitions`], of the topic that `topic` is or is a partition of; fails if its consumers would not see what is sent.
 pub(crate) async fn shape(at: &Connection, topic: &str) -> Result<Option<u32>, PulsarError> {
+    const REPLACE: &str = "a client may have created it there; choose another name with --map, or \
+        recreate it like the source's if it has no messages";
     topic_parts(topic)?;
     let partition = partition_of(topic);
     let there = partitions(at, root(topic)).await?;
@@ -244,8 +246,7 @@ pub(crate) async fn shape(at: &Connection, topic: &str) -> Result<Option<u32>, P
         (None, None | Some(0)) => return Ok(there),
         (Some((_, index)), Some(count)) if index < count => return Ok(there),
         (None, Some(count)) => format!(
-            "{topic} has {count} partitions at the remote, but is non-partitioned at the source; recreate \
-             it as a non-partitioned topic at the remote"
+            "{topic} has {count} partitions at the remote, but is non-partitioned at the source; {REPLACE}"
         ),
         (Some((root, _)), None) => {
             format!(
@@ -253,8 +254,7 @@ pub(crate) async fn shape(at: &Connection, topic: &str) -> Result<Option<u32>, P
             )
         }
         (Some((root, _)), Some(0)) => format!(
-            "{root} is non-partitioned at the remote, but has partitions at the source; delete it at \
-             the remote, where a client may have created it"
+            "{root} is non-partitioned at the remote, but has partitions at the source; {REPLACE}"
         ),
         (Some((root, index)), Some(count)) => format!(
             "{root} has {count} partitions at the remote, so partition {index} does not exist; raise the count to match the source"

@@ -635,8 +635,8 @@ fn describe_missing(audit: &Audit, first: Position, positions: &Positions) -> St
     let to = if is_history { "earliest".to_owned() } else { first.to_string() };
     format!(
         "the remote would not deliver {entries} entries of its backlog, from {first} on; consume \
-         them at the source, or first remove what filters them (a rule's ttl, replicate_to, or no \
-         --forward) and then send them with georepl seek --to {to}, which repeats the later ones"
+         them at the source, or first remove what trims or filters them (the remote's retention, a rule's ttl, \
+         replicate_to, or no --forward) and then send them with georepl seek --to {to}, which repeats the later ones"
     )
 }
 
