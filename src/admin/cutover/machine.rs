@@ -8,6 +8,7 @@
 //!
 //! Any other blocker ends the run. A run that does not wait starts at `LastPass`.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::attendance::Attendance;
@@ -33,7 +34,9 @@ pub(super) struct Machine<'a> {
     /// The last passes that have found a change, but no application.
     futile_passes: u32,
     awaits_declaration: bool,
-    /// A last pass has found an application, which disproves a declaration.
+    /// The connections that were still closing when the stop was declared.
+    closing: BTreeSet<String>,
+    /// An application has connected since, which disproves a declaration.
     has_returned: bool,
 }
 
@@ -59,6 +62,7 @@ impl<'a> Machine<'a> {
             previous_pass: Duration::MAX,
             futile_passes: 0,
             awaits_declaration: request.mode.awaits_declaration(),
+            closing: BTreeSet::new(),
             has_returned: false,
         }
     }
@@ -107,8 +111,15 @@ impl<'a> Machine<'a> {
                 self.found = *found;
                 self.phase = None;
             }
+            Event::Polled if !self.awaits_declaration => {
+                self.has_returned |=
+                    attendance.clients().any(|it| !self.closing.contains(&it.detail));
+            }
             Event::Polled | Event::Examined(_) => {}
-            Event::Declared => self.awaits_declaration = false,
+            Event::Declared => {
+                self.awaits_declaration = false;
+                self.closing = attendance.clients().map(|it| it.detail).collect();
+            }
             Event::Withdrawn => self.fail("the stop of the applications was not confirmed"),
             Event::TimedOut => {
                 self.found.blockers.extend(attendance.clients());

@@ -3,6 +3,7 @@
 //! The model stands in for the driver: it answers each step with facts. It runs every combination of a few
 //! disturbances, at every point where they make a difference. The invariants read only the model's own state.
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use georepl_cursor::Place;
@@ -415,17 +416,22 @@ fn is_positive(machine: &Machine<'_>) -> bool {
     machine.blockers().iter().all(|it| it.accepted)
 }
 
-fn explore(mode: Mode, scope: Scope, limit: usize) {
-    let request = Request {
+fn request(mode: Mode, scope: Scope) -> Request<'static> {
+    static ALL: LazyLock<[String; 1]> = LazyLock::new(|| ["*".into()]);
+    Request {
         mode,
         scope,
         source: "west",
         remote: "east",
-        selection: &["*".into()],
+        selection: &*ALL,
         is_selection_explicit: false,
         accepted: &[],
         is_full: false,
-    };
+    }
+}
+
+fn explore(mode: Mode, scope: Scope, limit: usize) {
+    let request = request(mode, scope);
     let is_running = mode.first_phase() == Phase::Preparing;
     let mut choices = Choices { path: Vec::new(), next: 0, limit, taken: Vec::new() };
     let mut answers = [0; 2];
@@ -484,4 +490,20 @@ fn every_mode_is_safe_under_two_disturbances() {
 #[ignore = "slow: .ci/full models"]
 fn every_mode_is_safe_under_three_disturbances() {
     explore_all(3);
+}
+
+#[test]
+fn only_a_new_connection_disproves_the_declaration() {
+    let request = request(Mode::Switch { stop: Stop::Declared, terminate: false }, Scope::All);
+    let mut machine = Machine { phase: Some(Phase::Ready), ..Machine::new(request) };
+    let mut attendance = Attendance::default();
+    for (producer, event) in
+        [("old", Event::Declared), ("old", Event::Polled), ("new", Event::Polled)]
+    {
+        let mut survey = Survey::default();
+        survey.clients.producers.push(producer.into());
+        attendance.on_survey("t", Instant::now(), &mut survey, request);
+        machine.on_event(event, &attendance);
+        assert_eq!(machine.is_stop_inferred(), producer == "new");
+    }
 }
