@@ -110,7 +110,10 @@ impl Finding {
 
 /// Such as `1 entry` or `2 entries`.
 pub fn counted(count: impl TryInto<u64>, noun: &str) -> String {
-    match (count.try_into().unwrap_or(u64::MAX), noun.strip_suffix('y')) {
+    match (
+        count.try_into().unwrap_or(u64::MAX),
+        noun.strip_suffix('y').filter(|_| !noun.ends_with("ey")),
+    ) {
         (1, _) => format!("1 {noun}"),
         (count, Some(stem)) => format!("{count} {stem}ies"),
         (count, None) => format!("{count} {noun}s"),
