@@ -11,8 +11,7 @@ use crate::error::{Cause, Error};
 use crate::manager::Retries;
 use crate::source::{Link, RunOptions};
 
-pub(crate) const DELETE: &str = "delete the topic there (that loses the messages that only it has, so back it \
-    up or let its consumers finish first)";
+pub(crate) const DELETE: &str = "delete the topic there if it has nothing that the source lacks";
 
 /// The source's entry that a copy names.
 #[derive(Clone, Copy)]
