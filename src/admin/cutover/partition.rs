@@ -8,7 +8,6 @@ use super::report::BlockerReason::{Differs, ProducerConnected, WouldLose};
 use super::step::{Check, Step};
 use super::verdict::decide;
 use crate::error::Error;
-use crate::source::pulsar::ORIGIN;
 
 /// How often a handover is repeated after the cut-over itself has changed a topic.
 const CORRECTIONS_MAX: u32 = 2;
@@ -102,15 +101,13 @@ pub(super) const fn applications(pass: Pass, mode: Mode) -> Applications {
     }
 }
 
-/// Only a move in stages explains a key that the remote has changed by itself.
+/// Only a replication back explains a key that the remote has changed by itself.
 pub(super) fn unshared<'a>(facts: &Facts, request: Request<'a>) -> Unshared<'a> {
     let may_grow = facts.is_live() || request.scope == Scope::Consumers;
-    let remote = facts.remote_survey();
-    let has_earlier_stage = remote.departures.values().any(|it| it.is_early);
     Unshared {
         sender: request.source,
         source: facts.anchor().map(|it| it.place).filter(|_| may_grow),
-        remote: remote.sent_back.or_else(|| has_earlier_stage.then_some(ORIGIN)),
+        remote: facts.remote_survey().sent_back,
     }
 }
 
