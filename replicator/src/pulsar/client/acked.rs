@@ -75,6 +75,12 @@ impl Acked {
         ranges.map(|it| ledgers.count(it.start.max(from), it.end.min(to))).sum()
     }
 
+    /// The entries before `end`, less all that are acknowledged. A producer does not change it.
+    pub(crate) fn backlog_as_of(&self, ledgers: &Ledgers, end: Place) -> i64 {
+        ledgers.count(ORIGIN, end).cast_signed()
+            - self.count(ledgers, ORIGIN, ledgers.end()).cast_signed()
+    }
+
     pub(crate) fn includes(&self, other: &Self) -> bool {
         self.mark_delete >= other.mark_delete
             && other.ranges.iter().all(|range| self.skip(range.start) >= range.end)

@@ -1,4 +1,4 @@
-//! What a cut-over records in the remote's topic, so that the sync ends and the subscriptions can move back.
+//! What GO or a failover records in the remote's topic. [`custody`](super::custody) interprets it.
 //!
 //! The new cluster trims the copies that its consumers have acknowledged. Only this record then shows
 //! that they have had the originals. It is a topic property, so it is deleted with the copies.
@@ -10,11 +10,14 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::place_text;
-use crate::pulsar::client::ledgers::ORIGIN;
+use crate::pulsar::client::acked::Acked;
+use crate::pulsar::client::ledgers::{Ledgers, ORIGIN};
 
 /// The old cluster's name follows it.
 pub(super) const PROPERTY: &str = "georepl.moved-from.";
 const FORMAT: u64 = 1;
+/// The source's in a failover. Every release takes a lower one for acknowledgements that it must not carry.
+const UNKNOWN_BACKLOG: i64 = i64::MAX;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Arrival {
@@ -31,17 +34,27 @@ pub(super) struct Arrival {
     /// By subscription.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) moves: BTreeMap<String, Move>,
+    /// The move of the producers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) switch: Option<Move>,
 }
 
-/// One subscription's GO.
+/// The GO or the failover of one subscription, or of a partition's producers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Move {
     /// It counts the moves in both directions, so the cluster with the higher number has the subscription.
     pub(super) number: u64,
     /// The producers have stayed.
     pub(super) is_early: bool,
+    /// At the source.
     #[serde(flatten)]
     pub(super) usage: Usage,
+    /// At the remote, with the time of the move as its `flow_ms`. Release 0.1.3 did not store it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) remote: Option<Usage>,
+    /// A move back has followed. Only a failover needs this, because it cannot compare the numbers.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_returned: bool,
 }
 
 /// How far a subscription was used at some time.
@@ -67,6 +80,24 @@ impl End {
     }
 }
 
+impl Move {
+    pub(super) const fn is_failover(self) -> bool {
+        self.usage.backlog == UNKNOWN_BACKLOG
+    }
+}
+
+impl Usage {
+    pub(super) fn of(acked: &Acked, ledgers: &Ledgers, flow_ms: u64) -> Self {
+        let end = ledgers.end();
+        Self { end: End::at(end), backlog: acked.backlog_as_of(ledgers, end), flow_ms }
+    }
+
+    /// For the producers.
+    pub(super) const fn at(end: Place, time_ms: u64) -> Self {
+        Self { end: End::at(end), backlog: 0, flow_ms: time_ms }
+    }
+}
+
 impl Arrival {
     pub(super) fn new(topic: &str, created_ms: u64) -> Self {
         let start = End::at(ORIGIN);
@@ -78,7 +109,13 @@ impl Arrival {
             subscriptions: BTreeMap::new(),
             copies_end: start,
             moves: BTreeMap::new(),
+            switch: None,
         }
+    }
+
+    /// The same record, for a source's topic that has been read.
+    pub(super) fn of_topic(self, topic: &str, created_ms: u64) -> Self {
+        Self { topic: topic.into(), created_ms, ..self }
     }
 
     /// By the old cluster's name. A record that this release cannot read proves nothing.
@@ -94,6 +131,12 @@ impl Arrival {
     /// Release 0.1.3 stored 0 for a broker whose stats lack the time.
     pub(super) fn is_from(&self, topic: &str, created_ms: u64) -> bool {
         self.topic == topic && [0, created_ms].contains(&self.created_ms)
+    }
+
+    /// A failover also keeps a rebuilt source away.
+    pub(super) fn applies_to(&self, topic: &str, created_ms: u64) -> bool {
+        self.is_from(topic, created_ms)
+            || self.switch.is_some_and(|it| it.is_failover() && !it.has_returned)
     }
 
     pub(super) fn has_moved(&self, subscription: &str) -> bool {

@@ -7,6 +7,7 @@ use georepl_cursor::Place;
 use super::arrival::{Arrival, End};
 use super::audit::Audit;
 use super::batches::{Applications, Backlog, Inspection, Parts};
+use super::custody::Usages;
 use super::foreign::FirstSync;
 use super::limits;
 use super::machine::Machine;
@@ -17,10 +18,11 @@ use super::scans::{Census, Findings};
 use super::subscriptions::Positions;
 use super::topic::Topic;
 use super::workload::Workload;
+use crate::message::unix_time_ms;
 use crate::pulsar::PulsarError;
 use crate::pulsar::client::acked::Acked;
 use crate::pulsar::client::admin::{AdminError, BATCH_INDEX_ACKS, InternalStats, Readings};
-use crate::pulsar::client::ledgers::ORIGIN;
+use crate::pulsar::client::ledgers::{Ledgers, ORIGIN};
 use crate::pulsar::wire::ServerError;
 
 /// A shorter backlog is read quickly after the applications have stopped.
@@ -29,7 +31,7 @@ const INSPECTED_ENTRIES_MIN: u64 = 32;
 /// The remote's topic, apart from its subscriptions' positions.
 #[derive(Clone)]
 pub(super) struct RemoteView {
-    end: Place,
+    pub(super) ledgers: Ledgers,
     is_compacted: bool,
     cursors: BTreeSet<String>,
     /// How far georepl or Pulsar has replicated it to the source.
@@ -57,7 +59,7 @@ impl RemoteView {
             .iter()
             .filter(|(name, _)| name.ends_with(&anchor) || **name == replicator);
         let view = Self {
-            end: stats.ledgers.end(),
+            ledgers: stats.ledgers.clone(),
             is_compacted: stats.is_compacted,
             cursors: stats.cursors.keys().cloned().collect(),
             sent_back: back.map(|(_, cursor)| cursor.acked.mark_delete).max(),
@@ -120,7 +122,9 @@ impl LastSync<'_> {
         let mut settlement = Settlement {
             has_uncompacted: census.has_uncompacted,
             copies_end: (!self.machines.is_empty()).then_some(census.copies_end),
-            has_lower_ids: self.view.is_some_and(|remote| remote.end < positions.ledgers.end()),
+            has_lower_ids: self
+                .view
+                .is_some_and(|remote| remote.ledgers.end() < positions.ledgers.end()),
             workload: Workload {
                 sample: census.sample,
                 backlogs: Vec::new(),
@@ -361,34 +365,44 @@ impl LastSync<'_> {
         mut moved: Vec<String>,
         census: &Census,
     ) -> Record {
-        let moves = Moves::new(
+        let Moves { custody, .. } = Moves::new(
             source,
             positions,
             self.remote_name,
             self.view.and_then(|remote| remote.arrival.as_ref()),
         );
-        let mut next = moves
-            .stored()
-            .unwrap_or_else(|| Arrival::new(&source.name, positions.start.created_ms));
+        let (topic, created_ms) = (&source.name, positions.start.created_ms);
+        let mut next = custody
+            .forth
+            .clone()
+            .map_or_else(|| Arrival::new(topic, created_ms), |it| it.of_topic(topic, created_ms));
         next.end = End::at(positions.replicated);
         next.copies_end = next.copies_end.max(End::at(census.copies_end));
         for name in positions.mark_deletes.keys().chain(&positions.unselected) {
             next.subscriptions.entry(name.clone()).or_default();
         }
         // Those that have moved earlier have got the later copies too.
-        for (name, _) in moves.current() {
+        for (name, _) in custody.listed() {
             if next.has_moved(name) && !positions.mark_deletes.contains_key(name) {
-                next.copies_end =
-                    next.copies_end.max(End::at(self.view.map_or(ORIGIN, |remote| remote.end)));
+                next.copies_end = next
+                    .copies_end
+                    .max(End::at(self.view.map_or(ORIGIN, |remote| remote.ledgers.end())));
                 moved.push(name.clone());
             }
         }
         for name in moved {
             next.subscriptions.insert(name, Some(next.end));
         }
-        let numbers =
-            self.machines.keys().map(|name| (name.clone(), moves.next_number(name))).collect();
-        Record { stored: moves.stored(), next, numbers }
+        Record { custody, next, remote: self.remote_usages() }
+    }
+
+    fn remote_usages(&self) -> Usages {
+        let ledgers = self.view.map(|remote| remote.ledgers.clone()).unwrap_or_default();
+        Usages::of(
+            &ledgers,
+            self.machines.iter().map(|(name, it)| (name, it.acked())),
+            unix_time_ms(),
+        )
     }
 }
 

@@ -13,6 +13,8 @@ mod limits;
 mod origin;
 pub(super) mod workload;
 
+mod custody;
+
 mod report;
 
 mod clients;
@@ -20,6 +22,7 @@ mod topic;
 
 mod batch_index;
 mod delivery;
+pub(super) mod records;
 
 mod guest;
 

@@ -3,12 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use super::arrival::{self, Arrival, Move, Usage};
+use super::arrival::{Arrival, Move, Usage};
+use super::custody::{Custody, Subject, Usages};
+use super::records::Records;
 use super::report::{Record, Synced};
 use super::subscriptions::Positions;
 use super::topic::Topic;
 use crate::pulsar::PulsarError;
-use crate::pulsar::client::admin::found;
 
 /// A subscription that has had its GO.
 #[derive(Clone, Copy, Debug, Default)]
@@ -22,11 +23,10 @@ pub struct Departure {
     pub was_consumed: bool,
 }
 
-/// The records of both clusters.
+/// The records of both clusters, beside the source's subscriptions.
 pub(super) struct Moves<'a> {
     positions: &'a Positions,
-    forth: Option<&'a Arrival>,
-    back: Option<&'a Arrival>,
+    pub(super) custody: Custody,
 }
 
 impl<'a> Moves<'a> {
@@ -36,31 +36,22 @@ impl<'a> Moves<'a> {
         remote_name: &str,
         at_remote: Option<&'a Arrival>,
     ) -> Self {
-        let forth = at_remote.filter(|it| it.is_from(&source.name, positions.start.created_ms));
-        Self { positions, forth, back: positions.arrivals.get(remote_name) }
+        let forth =
+            at_remote.filter(|it| it.applies_to(&source.name, positions.start.created_ms)).cloned();
+        Self {
+            positions,
+            custody: Custody { forth, back: positions.arrivals.get(remote_name).cloned() },
+        }
     }
 
-    pub(super) fn stored(&self) -> Option<Arrival> {
-        self.forth.cloned()
-    }
-
-    pub(super) fn next_number(&self, name: &str) -> u64 {
-        number_after(self.back, name)
-    }
-
-    /// Those that no move back has followed.
-    pub(super) fn current(&self) -> impl Iterator<Item = (&String, &Move)> {
-        let all = self.forth.into_iter().flat_map(|forth| &forth.moves);
-        all.filter(|(name, it)| it.number >= self.next_number(name))
-    }
-
-    fn at_source(&self) -> impl Iterator<Item = (&String, &Move)> {
-        self.current().filter(|(name, _)| self.positions.acked.contains_key(*name))
+    fn at_source(&self) -> impl Iterator<Item = (&String, Move)> {
+        let names = self.positions.acked.keys();
+        names.filter_map(|name| Some((name, self.custody.moved(Subject::Subscription(name))?)))
     }
 
     pub(super) fn departures(&self) -> BTreeMap<String, Departure> {
         let mut departures = BTreeMap::new();
-        for (name, &Move { is_early, usage, .. }) in self.current() {
+        for (name, Move { is_early, usage, .. }) in self.custody.listed().chain(self.at_source()) {
             let was_consumed = self.positions.flows.get(name) > Some(&usage.flow_ms);
             let is_cleared = self.positions.acked.contains_key(name)
                 && self.positions.has_acked_since(name, usage);
@@ -113,30 +104,18 @@ pub(super) struct Inherited {
 impl Inherited {
     pub(super) async fn read(
         &mut self,
-        source: &Topic,
-        remote: &Topic,
-        sender: &str,
-        remote_name: &str,
+        records: Records,
         own: Option<&Arrival>,
     ) -> Result<Vec<String>, PulsarError> {
-        let (Some(source), Some(remote), false) =
-            (source.first_partition(), remote.first_partition(), self.has_none)
-        else {
+        let Some(first) = records.first_partition().filter(|_| !self.has_none) else {
             return Ok(Vec::new());
         };
         let mut names = Vec::new();
-        if let Some(forth) = read_arrival(&remote, sender).await?
-            && forth.moves.values().any(|it| it.is_early)
-            && forth.is_from(&source.name, source.created_ms().await?)
-        {
-            let back = read_arrival(&source, remote_name).await?;
-            for (name, it) in forth.moves {
-                let is_recorded = own
-                    .and_then(|own| own.moves.get(&name))
-                    .is_some_and(|own| own.number >= it.number);
-                if it.is_early && !is_recorded && it.number >= number_after(back.as_ref(), &name) {
-                    names.push(name);
-                }
+        for (name, it) in first.read().await?.listed() {
+            let is_recorded =
+                own.and_then(|own| own.moves.get(name)).is_some_and(|own| own.number >= it.number);
+            if it.is_early && !is_recorded {
+                names.push(name.clone());
             }
         }
         // Any later GO is recorded in this partition too.
@@ -145,36 +124,16 @@ impl Inherited {
     }
 }
 
-async fn read_arrival(topic: &Topic, from: &str) -> Result<Option<Arrival>, PulsarError> {
-    let Some(stats) = found(topic.internal_stats().await)? else { return Ok(None) };
-    Ok(topic.arrivals(&stats).await?.remove(from))
-}
-
-fn number_after(back: Option<&Arrival>, name: &str) -> u64 {
-    1 + back.and_then(|back| back.moves.get(name)).map_or(0, |it| it.number)
-}
-
 impl Record {
     pub(super) async fn store(
         &self,
-        remote: &Topic,
-        sender: &str,
+        records: &Records,
         usage: &BTreeMap<String, Usage>,
         is_early: bool,
     ) -> Result<(), PulsarError> {
-        let mut arrival = self.next.clone();
-        for (name, &number) in &self.numbers {
-            if let Some(&usage) = usage.get(name) {
-                arrival.moves.insert(name.clone(), Move { number, is_early, usage });
-            }
-        }
-        if self.stored.as_ref() == Some(&arrival) {
-            return Ok(());
-        }
-        let key = format!("{}{sender}", arrival::PROPERTY);
-        Ok(remote
-            .admin()
-            .set_property(&remote.name, &key, &serde_json::json!(arrival).to_string())
-            .await?)
+        let producers = Usage::at(self.next.end.place(), self.remote.producers.flow_ms);
+        let source = Usages { producers, subscriptions: usage.clone() };
+        let after = self.custody.after_go(self.next.clone(), &source, &self.remote, is_early);
+        records.store(&self.custody, &after).await
     }
 }

@@ -6,6 +6,7 @@ use georepl_cursor::Place;
 use serde::{Deserialize, Serialize};
 
 use super::arrival::Arrival;
+use super::custody::{Custody, Usages};
 use super::place_text;
 use super::workload::Workload;
 use crate::pulsar::client::acked::Acked;
@@ -97,11 +98,11 @@ pub struct Settlement {
 
 #[derive(Clone, Debug)]
 pub(super) struct Record {
-    pub(super) stored: Option<Arrival>,
+    pub(super) custody: Custody,
     /// It lacks this cut-over's moves.
     pub(super) next: Arrival,
-    /// The number that each subscription's move gets.
-    pub(super) numbers: BTreeMap<String, u64>,
+    /// After the handover.
+    pub(super) remote: Usages,
 }
 
 /// One subscription of a [`Settlement`]. The counts are entries.

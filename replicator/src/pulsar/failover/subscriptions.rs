@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use georepl_cursor::{Place, Position};
 
-use super::arrival::{Arrival, End, Usage};
+use super::arrival::{Arrival, Usage};
 use super::clients::{Clients, is_carried};
 use super::origin::TopicStart;
 use super::report::{Failover, Synced};
@@ -166,23 +166,18 @@ impl Positions {
     /// The entries before `end`, less all that a subscription has acknowledged. A producer does not change it.
     #[doc(hidden)]
     pub fn backlog_as_of(&self, subscription: &str, end: Place) -> i64 {
-        let acked = self
-            .acked
-            .get(subscription)
-            .map_or(0, |acked| acked.count(&self.ledgers, ORIGIN, self.ledgers.end()));
-        self.ledgers.count(ORIGIN, end).cast_signed() - acked.cast_signed()
+        let none = Acked::new(ORIGIN, Vec::new());
+        self.acked.get(subscription).unwrap_or(&none).backlog_as_of(&self.ledgers, end)
     }
 
     /// By subscription.
     #[doc(hidden)]
     pub fn usage(&self) -> BTreeMap<String, Usage> {
-        let end = self.ledgers.end();
-        let usage = |name: &String| Usage {
-            end: End::at(end),
-            backlog: self.backlog_as_of(name, end),
-            flow_ms: self.flows.get(name).copied().unwrap_or(0),
-        };
-        self.acked.keys().map(|name| (name.clone(), usage(name))).collect()
+        let flow_ms = |name| self.flows.get(name).copied().unwrap_or(0);
+        self.acked
+            .iter()
+            .map(|(name, it)| (name.clone(), Usage::of(it, &self.ledgers, flow_ms(name))))
+            .collect()
     }
 
     /// Whether its whole backlog was published since the broker loaded the topic.

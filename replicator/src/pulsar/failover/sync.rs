@@ -22,6 +22,7 @@ use super::foreign::FirstSync;
 use super::last_sync::{LastSync, RemoteView};
 use super::machine::{Acked, Acks, Machine, Side};
 use super::moves::{Inherited, Moves};
+use super::records::Records;
 use super::report::{Failover, Synced};
 use super::runs::entries_in;
 use super::scans::{Census, Findings, Scans};
@@ -339,6 +340,17 @@ impl SubscriptionSync {
         self.last_sync().exceeded_limits().await
     }
 
+    /// `None` in a restore.
+    fn records(&self) -> Option<Records> {
+        let (source, remote_name) = self.echoes.clone()?;
+        Some(Records {
+            source,
+            remote: self.remote.clone(),
+            sender: self.sender.clone(),
+            remote_name,
+        })
+    }
+
     fn last_sync(&self) -> LastSync<'_> {
         LastSync {
             source: self.echoes.as_ref().map(|(source, _)| source),
@@ -468,17 +480,14 @@ impl SubscriptionSync {
         synced: &BTreeMap<String, Synced>,
         remote_cursors: &BTreeMap<String, CursorStats>,
     ) -> Result<(), PulsarError> {
-        let (Some((source, remote_name)), Some(remote)) = (&self.echoes, &self.latest) else {
+        let (Some(records), Some(remote)) = (self.records(), &self.latest) else {
             return Ok(());
         };
+        let Records { source, remote_name, .. } = &records;
         let moves = Moves::new(source, positions, remote_name, remote.arrival.as_ref());
         self.ended = moves.results(source, synced, remote.sent_back.is_some()).await?;
 
-        for name in self
-            .inherited
-            .read(source, &self.remote, &self.sender, remote_name, remote.arrival.as_ref())
-            .await?
-        {
+        for name in self.inherited.read(records, remote.arrival.as_ref()).await? {
             if remote_cursors.contains_key(&name) {
                 self.ended
                     .entry(name)

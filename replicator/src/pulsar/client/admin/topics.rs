@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::error::AdminError;
 use super::internal_stats::{InternalStats, cursor_name};
-use super::paths::{topic_path, topic_resource};
+use super::paths::{escaped, topic_path, topic_resource};
 use super::stats::TopicStats;
 use super::{Admin, Reply};
 use crate::pulsar::client::error::{PulsarError, one_line};
@@ -62,6 +62,11 @@ impl Admin<'_> {
     ) -> Result<(), AdminError> {
         let path = topic_resource(topic, "properties")?;
         self.call(Method::PUT, &path, &json!({ key: value })).await.map(drop)
+    }
+
+    pub(crate) async fn remove_property(self, topic: &str, key: &str) -> Result<(), AdminError> {
+        let path = topic_resource(topic, &format!("properties?key={}", escaped(key)))?;
+        self.call(Method::DELETE, &path, &Value::Null).await.map(drop)
     }
 
     /// Compacts the topic up to its end, and waits for that.

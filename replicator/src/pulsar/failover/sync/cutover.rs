@@ -112,25 +112,19 @@ impl SubscriptionSync {
         let Some((view, stats)) = found(RemoteView::read(&remote, &self.sender).await)? else {
             return Ok(None);
         };
+        let records = self.records();
         let view = self.latest.insert(view);
         // The source's positions must include what the remote has sent back by now.
         if view.sent_back.is_some() {
             readings.source = Reading::default();
         }
         let mut departures = BTreeMap::new();
-        if let (Some((topic, remote_name)), Some(positions)) = (&self.echoes, source) {
+        if let Some((records, positions)) = records.zip(source) {
             departures =
-                Moves::new(topic, positions, remote_name, view.arrival.as_ref()).departures();
+                Moves::new(&records.source, positions, &records.remote_name, view.arrival.as_ref())
+                    .departures();
 
-            for name in Box::pin(self.inherited.read(
-                topic,
-                &self.remote,
-                &self.sender,
-                remote_name,
-                view.arrival.as_ref(),
-            ))
-            .await?
-            {
+            for name in Box::pin(self.inherited.read(records, view.arrival.as_ref())).await? {
                 let was_consumed = positions.flows.get(&name) > Some(&0);
                 departures.entry(name).or_insert(Departure {
                     is_early: true,
@@ -207,7 +201,9 @@ impl SubscriptionSync {
         usage: &BTreeMap<String, Usage>,
         is_early: bool,
     ) -> Result<(), PulsarError> {
-        let Some(record) = &settlement.record else { return Ok(()) };
-        record.store(&self.remote, &self.sender, usage, is_early).await
+        let (Some(record), Some(records)) = (&settlement.record, self.records()) else {
+            return Ok(());
+        };
+        record.store(&records, usage, is_early).await
     }
 }

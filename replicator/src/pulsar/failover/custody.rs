@@ -1,0 +1,137 @@
+//! Decides where a partition's applications live. The sync, the policies and the reports all ask
+//! [`Custody::moved`]. It does no I/O.
+//!
+//! Each cluster records the moves that have arrived there, and the higher number wins. A command
+//! needs only one write to take effect. `docs/design/subscriptions.md` has the diagram.
+
+use std::collections::BTreeMap;
+
+use super::arrival::{Arrival, Move, Usage};
+use crate::pulsar::client::acked::Acked;
+use crate::pulsar::client::ledgers::Ledgers;
+
+/// The records of both clusters, as one direction of replication sees them.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Custody {
+    /// At the remote.
+    pub(super) forth: Option<Arrival>,
+    /// At the source.
+    pub(super) back: Option<Arrival>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Subject<'a> {
+    /// The policies move with them.
+    Producers,
+    Subscription(&'a str),
+}
+
+/// How far one cluster's partition was used at a move.
+#[derive(Clone, Debug)]
+pub(super) struct Usages {
+    pub(super) producers: Usage,
+    pub(super) subscriptions: BTreeMap<String, Usage>,
+}
+
+impl Usages {
+    pub(super) fn of<'a>(
+        ledgers: &Ledgers,
+        cursors: impl Iterator<Item = (&'a String, &'a Acked)>,
+        time_ms: u64,
+    ) -> Self {
+        Self {
+            producers: Usage::at(ledgers.end(), time_ms),
+            subscriptions: cursors
+                .map(|(name, it)| (name.clone(), Usage::of(it, ledgers, time_ms)))
+                .collect(),
+        }
+    }
+}
+
+impl Custody {
+    /// The move that has taken it to the remote. `None` while the source is in charge.
+    pub(super) fn moved(&self, subject: Subject<'_>) -> Option<Move> {
+        let is_latest = |it: &Move| it.number >= self.next_number(subject);
+        let own = last(self.forth.as_ref()?, subject).filter(is_latest);
+        match subject {
+            Subject::Producers => own,
+            // A failover cannot list the source's subscriptions, so it moves all of them.
+            Subject::Subscription(_) => own.or_else(|| {
+                self.moved(Subject::Producers).filter(|it| it.is_failover() && is_latest(it))
+            }),
+        }
+    }
+
+    /// The subscriptions that the record names, and that have [`moved`](Self::moved).
+    pub(super) fn listed(&self) -> impl Iterator<Item = (&String, Move)> {
+        let names = self.forth.iter().flat_map(|forth| forth.moves.keys());
+        names.filter_map(|name| Some((name, self.moved(Subject::Subscription(name))?)))
+    }
+
+    /// As the replication in the other direction sees it.
+    pub(super) fn reversed(&self) -> Self {
+        Self { forth: self.back.clone(), back: self.forth.clone() }
+    }
+
+    /// GO, for the subscriptions that both clusters have. `next` is the remote's record with the new places.
+    pub(super) fn after_go(
+        &self,
+        mut next: Arrival,
+        source: &Usages,
+        remote: &Usages,
+        is_early: bool,
+    ) -> Self {
+        let new = |subject, usage, remote| Move {
+            number: self.next_number(subject),
+            is_early,
+            usage,
+            remote: Some(remote),
+            has_returned: false,
+        };
+        for (name, &there) in &remote.subscriptions {
+            if let Some(&here) = source.subscriptions.get(name) {
+                next.moves.insert(name.clone(), new(Subject::Subscription(name), here, there));
+            }
+        }
+        if !is_early {
+            // The remote's producers may have started after an earlier GO.
+            let first = self.moved(Subject::Producers).and_then(|it| it.remote);
+            next.switch =
+                Some(new(Subject::Producers, source.producers, first.unwrap_or(remote.producers)));
+        }
+        Self { forth: Some(next), back: self.back.clone() }.with_returns()
+    }
+
+    /// Marks the moves in the source's record that are over.
+    fn with_returns(mut self) -> Self {
+        let reversed = self.reversed();
+        if let Some(Arrival { moves, switch, .. }) = &mut self.back {
+            let subscriptions =
+                moves.iter_mut().map(|(name, it)| (Subject::Subscription(name), it));
+            for (subject, it) in
+                subscriptions.chain(switch.as_mut().map(|it| (Subject::Producers, it)))
+            {
+                it.has_returned = reversed.moved(subject).is_none();
+            }
+        }
+        self
+    }
+
+    fn next_number(&self, subject: Subject<'_>) -> u64 {
+        let Some(back) = &self.back else { return 1 };
+        let moves =
+            last(back, subject).into_iter().chain(back.switch.filter(|it| it.is_failover()));
+        1 + moves.map(|it| it.number).max().unwrap_or(0)
+    }
+}
+
+fn last(record: &Arrival, subject: Subject<'_>) -> Option<Move> {
+    match subject {
+        Subject::Subscription(name) => record.moves.get(name).copied(),
+        // Release 0.1.3 recorded only the subscriptions that moved with them.
+        Subject::Producers => record.switch.or_else(|| {
+            let released = record.moves.values().filter(|it| !it.is_early && it.remote.is_none());
+            released.max_by_key(|it| it.number).copied()
+        }),
+    }
+}
