@@ -116,7 +116,7 @@ impl Guest<'_> {
         let Some(stats) = self.topic.stats().await?.subscriptions.remove(self.name) else {
             return Ok(Some(Received::Incomplete));
         };
-        if stats.consumers.iter().any(|consumer| !consumer.is_georepl) {
+        if stats.has_application() {
             return Ok(Some(Received::InUse));
         }
         if !is_silent {

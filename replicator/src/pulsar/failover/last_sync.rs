@@ -97,10 +97,15 @@ impl LastSync<'_> {
         for (name, result) in synced {
             let Some(backlog) = self.batched_backlog(name, result).await? else { continue };
             let mut wanted = Parts::new();
+            let was_read = self.remote_flow_ms(name).await? > result.watch.own_flow_ms;
             let found = backlog
                 .read_remote(self.remote, &wanted)
                 .await
                 .map_err(|it| describe_busy(name, it))?;
+            if !was_read {
+                result.watch.own_flow_ms =
+                    self.remote_flow_ms(name).await?.max(result.watch.own_flow_ms);
+            }
             // An earlier cut-over may have carried them.
             if let Some(source) = self.source.filter(|_| !found.is_empty()) {
                 wanted = backlog.read_source(source).await?.unwrap_or_default();
@@ -108,6 +113,15 @@ impl LastSync<'_> {
             result.ahead = result.ahead.max(backlog.compare(&wanted, &found).ahead);
         }
         Ok(())
+    }
+
+    /// When a client has last asked the remote for messages. A restore does not need that.
+    async fn remote_flow_ms(&self, name: &str) -> Result<Option<u64>, PulsarError> {
+        if self.source.is_none() {
+            return Ok(None);
+        }
+        let stats = self.remote.stats().await?;
+        Ok(stats.subscriptions.get(name).map(|it| it.flow_ms).filter(|it| *it > 0))
     }
 
     pub(super) async fn settle(

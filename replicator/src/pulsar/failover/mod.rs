@@ -13,6 +13,7 @@ mod limits;
 mod origin;
 pub(super) mod workload;
 
+mod advance;
 mod custody;
 
 mod report;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use georepl_cursor::Place;
 use serde::{Deserialize, Serialize};
 
+use super::advance::{Use, Watch};
 use super::arrival::Arrival;
 use super::custody::{Custody, Usages};
 use super::place_text;
@@ -48,6 +49,8 @@ pub struct Synced {
     /// It has moved ahead of the producers, and its backlog at the source has grown since.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_growing: bool,
+    #[serde(default, skip_serializing_if = "Watch::is_empty")]
+    pub(super) watch: Watch,
 }
 
 fn is_zero(count: &u64) -> bool {
@@ -133,8 +136,15 @@ pub struct Settled {
 }
 
 impl Synced {
-    /// What an operator has to do after its cut-over.
+    /// What an operator has to do, because a consumer is not where georepl expects it.
     pub fn warning(&self) -> Option<&'static str> {
+        if self.is_held() {
+            return Some(
+                "the source has dropped entries that no consumer is known to have acknowledged; the remote keeps \
+                 them, because it has had its own consumer; run georepl failover if that has moved, and otherwise \
+                 reset the subscription at the remote to the earliest message, and unload the topic there",
+            );
+        }
         if self.has_stayed {
             return Some(
                 "a consumer has stayed at the source after the cut-over; cutover --rehearse shows whether it can move",
@@ -143,6 +153,22 @@ impl Synced {
         self.is_growing.then_some(
             "the backlog of a moved subscription grows at the source; delete the subscription there",
         )
+    }
+
+    /// Whether the sync keeps an advance from the remote.
+    pub(crate) fn is_held(&self) -> bool {
+        self.watch.hold.is_some_and(|hold| hold.has_entries)
+    }
+
+    /// Whether it does so for an application that surely has consumed there.
+    pub(crate) fn is_held_for_consumer(&self) -> bool {
+        self.watch.hold.is_some_and(|hold| hold.remote_use == Use::Consumed)
+    }
+
+    /// Forgets its move and its hold. The remote's consumers up to `time_ms` no longer count.
+    pub(crate) fn resume(&mut self, time_ms: Option<u64>) {
+        (self.has_moved, self.has_stayed, self.is_growing) = (false, false, false);
+        self.watch = Watch::since(time_ms);
     }
 
     /// A subscription that is synced up to this place.

@@ -1,6 +1,7 @@
 //! Drives one [`Machine`] per subscription of a partition. The machines share each scan.
 
 mod cutover;
+mod holds;
 mod purpose;
 
 use std::collections::BTreeMap;
@@ -244,7 +245,7 @@ impl SubscriptionSync {
             for (name, &consumed) in names {
                 let result = synced.entry(name.clone()).or_default();
                 if self.purpose.is_cutover {
-                    (result.has_moved, result.has_stayed) = (false, false);
+                    result.resume(None);
                 }
                 pending.insert(
                     name.as_str(),
@@ -262,7 +263,10 @@ impl SubscriptionSync {
                 if attempts > 0 {
                     tokio::time::sleep(CONFIRMATION.delay(attempts)).await;
                 }
-                let scanned = self.refresh(&pending, positions, synced, &reading).await;
+                let mut scanned = self.refresh(&pending, positions, synced, &reading).await;
+                if scanned.is_ok() && attempts == 0 && !self.purpose.is_cutover {
+                    scanned = Box::pin(self.update_holds(positions, synced)).await.and(scanned);
+                }
                 reading = reading.renewing();
                 self.choose_carried(positions, carries_individual);
                 for (name, mut state) in std::mem::take(&mut pending) {
@@ -271,6 +275,7 @@ impl SubscriptionSync {
                         continue;
                     }
                     let is_done = match &scanned {
+                        Ok(_) if synced[name].watch.hold.is_some() => Ok(true),
                         Ok(ledgers) => self.step(name, &mut state, ledgers).await,
                         Err(error) => Err(error.clone()),
                     };
@@ -281,7 +286,7 @@ impl SubscriptionSync {
                         Ok(true) => {
                             let consumed =
                                 self.shared_history(name, positions).unwrap_or(state.consumed);
-                            *result = self.result(name, consumed, result.through);
+                            *result = self.result(name, consumed, result);
                         }
                         Err(error) if error.is(ServerError::ConsumerBusy) => {
                             result.problem = Some("a consumer is using it at the remote".into());
@@ -309,14 +314,15 @@ impl SubscriptionSync {
         is_shared.then_some(end)
     }
 
-    /// For a subscription that needs no further acknowledgement. `earlier` is the previous sync's place.
-    fn result(&self, name: &str, consumed: Place, earlier: Option<Place>) -> Synced {
+    /// For a subscription that needs no further acknowledgement. `earlier` is the previous sync's result.
+    fn result(&self, name: &str, consumed: Place, earlier: &Synced) -> Synced {
         let machine = &self.machines[name];
         let through = match self.hidden {
-            Some(_) => self.found.last_copy.max(earlier).unwrap_or(ORIGIN).min(consumed),
+            _ if earlier.watch.hold.is_some() => earlier.through.unwrap_or(ORIGIN).min(consumed),
+            Some(_) => self.found.last_copy.max(earlier.through).unwrap_or(ORIGIN).min(consumed),
             None => consumed,
         };
-        let mut result = Synced::through(through);
+        let mut result = Synced { watch: earlier.watch.clone(), ..Synced::through(through) };
         result.ahead = machine.acked_through().filter(|place| *place > consumed);
         let unmatched = self.found.unmatched.ranges();
         result.unmatched = entries_in(unmatched.flat_map(|run| machine.acked().open_parts(run)));

@@ -14,6 +14,7 @@ pub(crate) fn stats_with_backlog(subscription: &str) -> TopicStats {
     stats["subscriptions"][subscription] = json!({
         "durable": true, "type": "None", "consumers": [], "lastConsumedFlowTimestamp": 0,
         "msgBacklog": 5, "backlogSize": 500, "earliestMsgPublishTimeInBacklog": 1_000,
+        "lastMarkDeleteAdvancedTimestamp": 0, "msgOutCounter": 0,
         "totalMsgExpired": 0, "blockedSubscriptionOnUnackedMsgs": false,
     });
     serde_json::from_value(stats).expect("it has every field")

@@ -75,6 +75,12 @@ pub(crate) struct SubscriptionStats {
     /// When a consumer last asked for messages, in Unix milliseconds. An unload resets it to 0.
     #[serde(rename = "lastConsumedFlowTimestamp")]
     pub(crate) flow_ms: u64,
+    /// When an acknowledgement or an expiry has last moved the mark-delete position. A skip does not count.
+    #[serde(rename = "lastMarkDeleteAdvancedTimestamp")]
+    pub(crate) advanced_ms: u64,
+    /// The messages that were delivered since the broker loaded the topic.
+    #[serde(rename = "msgOutCounter", deserialize_with = "count")]
+    pub(crate) delivered: u64,
     #[serde(flatten)]
     pub(super) filtered: Option<Filtered>,
     pub(crate) consumers: Vec<Client>,
@@ -140,6 +146,10 @@ impl Creation {
 impl SubscriptionStats {
     pub(crate) const fn is_shared(&self) -> bool {
         matches!(self.sub_type, Some(SHARED | KEY_SHARED))
+    }
+
+    pub(crate) fn has_application(&self) -> bool {
+        self.consumers.iter().any(|consumer| !consumer.is_georepl)
     }
 
     /// The type that georepl can take without keeping its last consumer from returning.

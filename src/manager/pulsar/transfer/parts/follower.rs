@@ -99,8 +99,11 @@ impl<'a> Follower<'a> {
             if failure.is_none()
                 && let Ok(found) = Box::pin(self.ahead(Round::Periodic, cursor)).await
             {
-                let found = found.or(after_cut_over(cursor).await);
-                if let (Some(warning), None) = (&found, &ahead) {
+                let misplaced = describe_misplaced(cursor).await;
+                // The figures of a subscription that is ahead keep changing.
+                let is_new = ahead.is_none() || (misplaced.is_some() && misplaced != ahead);
+                let found = misplaced.or(found);
+                if let Some(warning) = found.as_ref().filter(|_| is_new) {
                     self.job.log_notice(warning);
                 }
                 ahead = found;
@@ -161,7 +164,7 @@ impl<'a> Follower<'a> {
             if let Some(Shortfall::Acknowledged(entries)) = Shortfall::of(&cost) {
                 return Ok(Some(format!(
                     "the remote's subscription {} has acknowledged {entries} entries that the source's has not; \
-                     unless its consumer has moved, reset it at the remote to the earliest message, and unload the topic there",
+                     run georepl failover if its consumer has moved, and otherwise reset it at the remote to the earliest message, and unload the topic there",
                     cost.subscription
                 )));
             }
@@ -247,7 +250,7 @@ impl<'a> Follower<'a> {
     }
 }
 
-async fn after_cut_over(cursor: &PulsarCursor) -> Option<String> {
+async fn describe_misplaced(cursor: &PulsarCursor) -> Option<String> {
     let results = Notes::of(cursor).await.subscriptions;
     results
         .iter()

@@ -1,0 +1,212 @@
+//! Decides whether the sync may carry an advance onto a subscription that has had its own consumer at the
+//! remote. It does no I/O.
+//!
+//! That consumer may have failed over without a record. A TTL or an operator then drops the abandoned backlog
+//! at the source. A cursor does not show who has moved it, so the broker's counters have to.
+
+use std::ops::Range;
+
+use georepl_cursor::Place;
+use serde::{Deserialize, Serialize};
+
+use super::arrival::End;
+use crate::pulsar::client::ledgers::ORIGIN;
+
+/// One subscription's state between two syncs. The anchor stores it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Watch {
+    /// Until this time, only georepl has asked the remote for messages.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) own_flow_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    source: Option<Counters>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) hold: Option<Hold>,
+}
+
+/// The source's subscription. An unload opens a new ledger, and resets the last three.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Counters {
+    pub(super) mark_delete: End,
+    /// The entries after this place were not delivered yet.
+    pub(super) read: End,
+    pub(super) ledger: u64,
+    pub(super) advanced_ms: u64,
+    pub(super) expired: u64,
+    pub(super) delivered: u64,
+}
+
+/// The sync leaves the subscription alone until the remote has passed `end` by itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Hold {
+    end: End,
+    cause: Cause,
+    pub(super) remote_use: Use,
+    remote_mark_delete: End,
+    /// The remote has copies that it protects.
+    pub(super) has_entries: bool,
+}
+
+/// What has moved the source's subscription.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+enum Cause {
+    Consumer,
+    Unknown,
+    NoConsumer,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Use {
+    /// A client has asked for messages, as `cutover --dry-run` also does.
+    Read,
+    /// An application is connected, or has acknowledged copies.
+    Consumed,
+}
+
+/// The remote's subscription.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Remote {
+    pub(super) has_application: bool,
+    /// 0 if no client has asked for messages since an unload, or since the subscription has moved away.
+    pub(super) flow_ms: u64,
+    /// It has acknowledged a copy that the last sync has not.
+    pub(super) is_past_sync: bool,
+    /// That is how another process's sync acknowledges.
+    pub(super) has_expired: bool,
+    pub(super) mark_delete: Place,
+    pub(super) is_at_start: bool,
+}
+
+/// The source's subscription.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Source {
+    /// The last sync's position, and this one's.
+    pub(super) synced: Place,
+    pub(super) mark_delete: Place,
+    /// They were read after `mark_delete`, and their places last.
+    pub(super) counters: Counters,
+    /// The first entry that is not replicated yet.
+    pub(super) unsent: Option<Place>,
+    /// The sync in the other direction expires entries here.
+    pub(super) is_two_way: bool,
+}
+
+impl Watch {
+    pub(super) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// It forgets everything that has happened at the remote up to this time.
+    pub(super) fn since(own_flow_ms: Option<u64>) -> Self {
+        Self { own_flow_ms, ..Self::default() }
+    }
+
+    /// `None` if the remote has had no consumer of its own, so that any advance is carried.
+    pub(super) fn on_remote(&mut self, remote: Remote) -> Option<Use> {
+        let was_read = remote.flow_ms > self.own_flow_ms.unwrap_or(0);
+        // An unload hides the consumer, so only a reset ends its hold.
+        let is_still_held = self.hold.is_some_and(|hold| {
+            let held = hold.remote_mark_delete.place();
+            let is_reset =
+                remote.mark_delete < held || (remote.mark_delete == held && remote.is_at_start);
+            hold.remote_use == Use::Consumed && !is_reset
+        });
+        let has_acked = remote.is_past_sync && (was_read || !remote.has_expired);
+        if remote.has_application || has_acked || is_still_held {
+            return Some(Use::Consumed);
+        }
+        if !was_read {
+            *self = Self::since(self.own_flow_ms);
+        }
+        was_read.then_some(Use::Read)
+    }
+
+    /// Sets the hold. `open` counts the source's entries whose messages the remote would deliver.
+    pub(super) fn on_source(
+        &mut self,
+        source: Source,
+        remote: Remote,
+        remote_use: Use,
+        open: impl Fn(Range<Place>) -> u64,
+    ) {
+        let (cause, earlier) = (self.cause(source, remote, &open), self.hold);
+        let hold = match cause {
+            None => earlier,
+            // A consumer that works at the source outweighs two doubts.
+            Some(Cause::Consumer) => {
+                earlier.filter(|it| it.cause == Cause::NoConsumer || remote_use == Use::Consumed)
+            }
+            Some(cause) => Some(Hold {
+                end: End::at(source.mark_delete),
+                cause: earlier.map_or(cause, |it| it.cause.max(cause)),
+                remote_use,
+                remote_mark_delete: earlier
+                    .map_or_else(|| End::at(remote.mark_delete), |it| it.remote_mark_delete),
+                has_entries: true,
+            }),
+        };
+        self.hold = hold.and_then(|hold| {
+            // The source's subscription may have been moved back.
+            let end = hold.end.place().min(source.mark_delete);
+            let has_entries = open(ORIGIN..end) > 0;
+            let awaits_entries = source.unsent.is_some_and(|unsent| unsent < end);
+            (has_entries || awaits_entries).then_some(Hold {
+                end: End::at(end),
+                remote_use,
+                has_entries,
+                ..hold
+            })
+        });
+
+        // A consumer's later acknowledgements are in the counters already. Anything else is for the next sync.
+        let mut counters = source.counters;
+        let before = self.source.filter(|it| counters.continue_from(it));
+        if counters.advanced_ms == before.map_or(0, |it| it.advanced_ms)
+            || before.is_some_and(|it| it.expired < counters.expired)
+        {
+            counters.mark_delete = End::at(source.mark_delete);
+        }
+        self.source = Some(counters);
+    }
+
+    /// `None` if it has not advanced since the last call.
+    fn cause(
+        &self,
+        source: Source,
+        remote: Remote,
+        open: impl Fn(Range<Place>) -> u64,
+    ) -> Option<Cause> {
+        let now = source.counters;
+        let judged = self.source.map_or(source.synced, |it| it.mark_delete.place());
+        if source.mark_delete <= judged {
+            return None;
+        }
+        let before = self.source.filter(|it| now.continue_from(it));
+        let delivered = now.delivered - before.map_or(0, |it| it.delivered);
+        let read = self.source.map_or(judged, |it| it.read.place());
+        let has_acked = now.advanced_ms > before.map_or(remote.flow_ms, |it| it.advanced_ms);
+        let has_expired = now.expired > before.map_or(0, |it| it.expired)
+            && !(source.is_two_way && delivered > 0);
+        Some(if has_acked && !has_expired && open(read..source.mark_delete) <= delivered {
+            Cause::Consumer
+        } else if before.is_some_and(|it| it.ledger == now.ledger) {
+            Cause::NoConsumer
+        } else {
+            Cause::Unknown
+        })
+    }
+}
+
+impl Counters {
+    const fn continue_from(&self, earlier: &Self) -> bool {
+        self.advanced_ms >= earlier.advanced_ms
+            && self.expired >= earlier.expired
+            && self.delivered >= earlier.delivered
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,99 @@
+//! Reads what a [`Watch`](super::super::advance::Watch) needs of both clusters.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use georepl_cursor::Place;
+
+use super::super::advance::{Counters, Remote, Source};
+use super::super::arrival::End;
+use super::super::custody::Subject;
+use super::super::machine::Machine;
+use super::super::moves::Moves;
+use super::super::report::Synced;
+use super::super::runs::entries_in;
+use super::super::subscriptions::Positions;
+use super::super::topic::Topic;
+use super::SubscriptionSync;
+use crate::pulsar::PulsarError;
+use crate::pulsar::client::admin::Reading;
+use crate::pulsar::client::ledgers::ORIGIN;
+use crate::pulsar::wire::ServerError;
+
+impl SubscriptionSync {
+    /// Call it after the scans, and before any acknowledgement. A standby costs one request.
+    pub(super) async fn update_holds(
+        &self,
+        positions: &Positions,
+        synced: &mut BTreeMap<String, Synced>,
+    ) -> Result<(), PulsarError> {
+        let (Some((source, remote_name)), Some(view)) = (&self.echoes, &self.latest) else {
+            return Ok(());
+        };
+        let back =
+            Moves::new(source, positions, remote_name, view.arrival.as_ref()).custody.reversed();
+        let (here, there) =
+            (source.using(&Reading::default()), self.remote.using(&Reading::default()));
+        for (name, result) in synced {
+            let (Some(machine), Some(acked)) = (self.machines.get(name), positions.acked.get(name))
+            else {
+                result.watch.hold = None;
+                continue;
+            };
+            if Some(acked.mark_delete) <= result.through && result.watch.hold.is_none() {
+                continue;
+            }
+            // With `lazyCursorRecovery`, the stats lack a subscription that has had no consumer.
+            let stats = there.stats().await?.subscriptions.remove(name);
+            let left_ms = back.moved(Subject::Subscription(name)).map_or(0, |it| it.usage.flow_ms);
+            let remote = Remote {
+                has_application: stats.as_ref().is_some_and(|it| it.has_application()),
+                flow_ms: stats
+                    .as_ref()
+                    .map(|it| it.flow_ms)
+                    .filter(|it| *it > left_ms)
+                    .unwrap_or(0),
+                is_past_sync: result.through.is_some() && machine.acked_through() > result.through,
+                has_expired: stats.is_some_and(|it| it.expired > 0),
+                mark_delete: machine.acked().mark_delete,
+                is_at_start: view.ledgers.count(ORIGIN, machine.acked().mark_delete) == 0,
+            };
+            let Some(remote_use) = result.watch.on_remote(remote) else { continue };
+            let source = Source {
+                synced: result.through.unwrap_or(ORIGIN),
+                mark_delete: acked.mark_delete,
+                counters: read_counters(&here, name).await?,
+                unsent: positions.ledgers.next(positions.replicated).map(Place::before),
+                is_two_way: view.sent_back.is_some(),
+            };
+            result.watch.on_source(source, remote, remote_use, |range| count_open(machine, &range));
+        }
+        Ok(())
+    }
+}
+
+async fn read_counters(source: &Topic, name: &str) -> Result<Counters, PulsarError> {
+    let (stats, internals) = (source.stats().await?, source.internal_stats().await?);
+    let Some((stats, cursor)) = stats.subscriptions.get(name).zip(internals.cursors.get(name))
+    else {
+        let message = format!("the source no longer shows the subscription {name}");
+        return Err(PulsarError::Server { code: ServerError::ServiceNotReady, message });
+    };
+    // A consumer that leaves moves the read position back.
+    let acked = cursor.acked.ranges.last().map_or(cursor.acked.mark_delete, |it| it.end);
+    Ok(Counters {
+        mark_delete: End::at(cursor.acked.mark_delete),
+        read: End::at(cursor.read_position.map_or(ORIGIN, Place::before).max(acked)),
+        ledger: internals.ledgers.end().ledger.get(),
+        advanced_ms: stats.advanced_ms,
+        expired: stats.expired,
+        delivered: stats.delivered,
+    })
+}
+
+fn count_open(machine: &Machine, range: &Range<Place>) -> u64 {
+    let runs = machine.open_runs(range.start).into_iter().map(|(_, run)| run);
+    entries_in(
+        runs.filter(|run| run.start < range.end).map(|run| run.start..run.end.min(range.end)),
+    )
+}
