@@ -9,6 +9,7 @@ pub use super::checks::preflight::remote::{
 pub use super::client::admin::{Reading, Readings};
 pub use super::failover::batches::Applications;
 pub use super::failover::compaction::{Tables, Unshared};
+pub use super::failover::moves::Doubt;
 pub use super::failover::records::Records;
 pub use super::failover::sync::{CutoverSync, Purpose, Round};
 pub use super::failover::workload::ReadTimes;

@@ -1,5 +1,6 @@
 //! What the operator has asked for, and the phases that it takes.
 
+use georepl_replicator::pulsar::__private::Doubt;
 use georepl_replicator::pulsar::failover::Departure;
 use wildmatch::WildMatch;
 
@@ -133,6 +134,7 @@ impl Request<'_> {
         let is_named = self.selection.iter().any(|glob| glob == name);
         match departure.is_early {
             true => !(is_named && self.scope == Scope::Consumers),
+            false if Doubt::of(departure).is_some() => !is_named,
             false => departure.is_cleared && !departure.was_consumed && !is_named,
         }
     }

@@ -1,7 +1,7 @@
 //! Turns the facts about a partition into its counts, blockers and warnings. It does no I/O.
 
 use georepl_cursor::Place;
-use georepl_replicator::pulsar::__private::Tables;
+use georepl_replicator::pulsar::__private::{Doubt, Tables};
 use georepl_replicator::pulsar::failover::{Compaction, Failover, Settled};
 use georepl_replicator::pulsar::{PulsarRemote, Threat};
 
@@ -120,6 +120,22 @@ pub(super) fn applications(topic: &str, survey: &Survey, request: Request<'_>) -
 pub(super) fn growing(topic: &str) -> Blocker {
     let detail = "it grows without a connected producer, as with a scheduled job";
     Blocker::new(Reason::SourceMoved, Some(topic), detail)
+}
+
+const fn describe_doubt(doubt: Doubt) -> &'static str {
+    match doubt {
+        Doubt::Unloaded => {
+            "the source has acknowledged entries since its GO, and an unload hides whether a consumer has; \
+             accept this after a clean-up, and move it again by name only if a consumer has processed them"
+        }
+        Doubt::FailedOver => {
+            "it has failed over, so it needs no cut-over; if it still runs at the source, run cutover --undo first"
+        }
+        Doubt::Unrecorded => {
+            "it has had a consumer at the remote, which would lose the entries that the source has dropped; \
+             accept this if that consumer has moved, and otherwise name it with --subscription"
+        }
+    }
 }
 
 /// One client stands for those of its host. `Clients` has each as `NAME at HOST:PORT`.
@@ -255,7 +271,9 @@ impl Judge<'_> {
             let is_consumed_there =
                 self.facts.remote_survey().clients.consumers.iter().any(|it| it.0 == *name);
             let is_selected = selects(self.request.selection, name);
-            if is_selected && departure.was_consumed && departure.is_cleared {
+            if let Some(doubt) = Doubt::of(*departure).filter(|_| is_selected) {
+                self.block_subscription(name, Reason::Unchecked, describe_doubt(doubt));
+            } else if is_selected && departure.was_consumed && departure.is_cleared {
                 let detail = "a consumer has used it at the source since its GO; accept this, unless it was never \
                               deleted or cleared there: then move it again by name with --consumers-only";
                 self.block_subscription(name, Reason::WouldRepeat, detail);

@@ -33,7 +33,7 @@ mod subscriptions;
 
 mod audit;
 mod foreign;
-mod moves;
+pub(super) mod moves;
 
 mod scans;
 

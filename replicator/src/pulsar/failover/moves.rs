@@ -21,6 +21,57 @@ pub struct Departure {
     pub is_cleared: bool,
     /// A consumer has asked the source for messages since. An unload hides that.
     pub was_consumed: bool,
+    doubt: Option<Doubt>,
+}
+
+/// Why a cut-over cannot tell what a moved subscription would repeat.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Doubt {
+    /// The source has acknowledged entries, and an unload may hide their consumer.
+    Unloaded,
+    /// Nothing is known of the source at that time.
+    FailedOver,
+    /// It has no record, but the sync keeps an advance from its consumer at the remote.
+    Unrecorded,
+}
+
+impl Doubt {
+    /// `None` if the other fields say it all.
+    pub const fn of(departure: Departure) -> Option<Self> {
+        departure.doubt
+    }
+
+    /// The departure that only a replication's sync has seen.
+    pub fn unrecorded(synced: &Synced) -> Option<Departure> {
+        synced
+            .is_held_for_consumer()
+            .then(|| Departure { doubt: Some(Self::Unrecorded), ..Departure::default() })
+    }
+}
+
+impl Departure {
+    /// `flow_ms` is when a consumer has last asked the source for messages.
+    fn of(positions: &Positions, name: &str, moved: Move, flow_ms: u64) -> Self {
+        let Move { is_early, usage, .. } = moved;
+        let was_consumed = flow_ms > usage.flow_ms;
+        let is_cleared =
+            positions.acked.contains_key(name) && positions.has_acked_since(name, usage);
+        // An unload opens a new ledger, and resets that time.
+        let may_be_unloaded =
+            flow_ms == 0 && positions.ledgers.end().ledger != usage.end.place().ledger;
+        let doubt = match moved.is_failover() {
+            true => Some(Doubt::FailedOver),
+            false => (is_cleared && may_be_unloaded).then_some(Doubt::Unloaded),
+        };
+        Self { is_early, is_cleared, was_consumed, doubt }
+    }
+
+    /// In a partition that was added after the move.
+    pub(super) fn inherited(positions: &Positions, name: &str) -> Self {
+        let usage = Usage::at(positions.ledgers.start(), 0);
+        let moved = Move { number: 0, is_early: true, usage, remote: None, has_returned: false };
+        Self::of(positions, name, moved, positions.flows.get(name).copied().unwrap_or(0))
+    }
 }
 
 /// The records of both clusters, beside the source's subscriptions.
@@ -51,11 +102,9 @@ impl<'a> Moves<'a> {
 
     pub(super) fn departures(&self) -> BTreeMap<String, Departure> {
         let mut departures = BTreeMap::new();
-        for (name, Move { is_early, usage, .. }) in self.custody.listed().chain(self.at_source()) {
-            let was_consumed = self.positions.flows.get(name) > Some(&usage.flow_ms);
-            let is_cleared = self.positions.acked.contains_key(name)
-                && self.positions.has_acked_since(name, usage);
-            departures.insert(name.clone(), Departure { is_early, is_cleared, was_consumed });
+        for (name, moved) in self.custody.listed().chain(self.at_source()) {
+            let flow_ms = self.positions.flows.get(name).copied().unwrap_or(0);
+            departures.insert(name.clone(), Departure::of(self.positions, name, moved, flow_ms));
         }
         departures
     }
@@ -73,13 +122,15 @@ impl<'a> Moves<'a> {
         }
         let stats = source.stats().await?;
         for (name, moved) in self.at_source() {
-            let has_acked = self.positions.has_acked_since(name, moved.usage);
-            let has_stayed = stats.subscriptions.get(name).is_some_and(|now| {
-                // The sync in the other direction also receives and acknowledges here.
-                let was_consumed = has_acked && now.flow_ms > moved.usage.flow_ms && !is_two_way;
-                was_consumed || now.consumers.iter().any(|consumer| !consumer.is_georepl)
-            });
-            let through = match has_acked {
+            let now = stats.subscriptions.get(name);
+            let departure =
+                Departure::of(self.positions, name, moved, now.map_or(0, |it| it.flow_ms));
+            // The sync in the other direction also receives and acknowledges here.
+            let has_acked = departure.is_cleared && !is_two_way;
+            let has_stayed =
+                (has_acked && departure.was_consumed) || now.is_some_and(|it| it.has_application());
+            let may_have_stayed = has_acked && departure.doubt == Some(Doubt::Unloaded);
+            let through = match departure.is_cleared {
                 true => earlier.get(name).and_then(|it| it.through),
                 false => self.positions.mark_deletes.get(name).copied(),
             };
@@ -87,7 +138,14 @@ impl<'a> Moves<'a> {
                 moved.is_early && self.positions.backlog(name).cast_signed() > moved.usage.backlog;
             results.insert(
                 name.clone(),
-                Synced { through, has_moved: true, has_stayed, is_growing, ..Synced::default() },
+                Synced {
+                    through,
+                    has_moved: true,
+                    has_stayed,
+                    may_have_stayed,
+                    is_growing,
+                    ..Synced::default()
+                },
             );
         }
         Ok(results)

@@ -46,6 +46,9 @@ pub struct Synced {
     /// A consumer has used it at the source since that cut-over.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_stayed: bool,
+    /// An unload hides that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) may_have_stayed: bool,
     /// It has moved ahead of the producers, and its backlog at the source has grown since.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_growing: bool,
@@ -150,6 +153,12 @@ impl Synced {
                 "a consumer has stayed at the source after the cut-over; cutover --rehearse shows whether it can move",
             );
         }
+        if self.may_have_stayed {
+            return Some(
+                "the source has acknowledged entries since the cut-over, and an unload hides whether a consumer has \
+                 stayed; delete the subscription there unless it is used",
+            );
+        }
         self.is_growing.then_some(
             "the backlog of a moved subscription grows at the source; delete the subscription there",
         )
@@ -167,7 +176,8 @@ impl Synced {
 
     /// Forgets its move and its hold. The remote's consumers up to `time_ms` no longer count.
     pub(crate) fn resume(&mut self, time_ms: Option<u64>) {
-        (self.has_moved, self.has_stayed, self.is_growing) = (false, false, false);
+        (self.has_moved, self.has_stayed, self.may_have_stayed, self.is_growing) =
+            Default::default();
         self.watch = Watch::since(time_ms);
     }
 

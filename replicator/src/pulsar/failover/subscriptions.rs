@@ -188,7 +188,12 @@ impl Positions {
     }
 
     pub(super) fn has_acked_since(&self, subscription: &str, earlier: Usage) -> bool {
-        self.backlog_as_of(subscription, earlier.end.place()) < earlier.backlog
+        let end = earlier.end.place();
+        // A broker trims only what every subscription has acknowledged.
+        let has_trimmed = self
+            .published
+            .is_some_and(|it| (end..self.ledgers.start()).contains(&Place::before(it)));
+        has_trimmed || self.backlog_as_of(subscription, end) < earlier.backlog
     }
 
     /// The open ledger's ID, and the entries that were published since the broker loaded the topic.

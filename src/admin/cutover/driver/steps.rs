@@ -187,8 +187,18 @@ impl Partition<'_, '_> {
     async fn survey_remote(&mut self) -> Result<RemoteSurvey, Error> {
         let Self { run, facts, progress, .. } = self;
         let sync = progress.sync.get_or_insert_with(|| run.sync(facts));
-        let survey =
-            run.survey_remote(facts, sync, &mut self.readings, self.positions.as_ref()).await?;
+        if let Some((positions, anchor)) = self.positions.as_mut().zip(self.anchor.as_ref()) {
+            positions.published = anchor.progress.last_published.map(|last| last.position);
+        }
+        let survey = run
+            .survey_remote(
+                facts,
+                sync,
+                &mut self.readings,
+                self.positions.as_ref(),
+                self.anchor.as_ref(),
+            )
+            .await?;
         if run.request.is_full && progress.remote_start != survey.start {
             progress.compared = None;
         }

@@ -1,14 +1,16 @@
 //! Reads who is using a partition, in both clusters.
 
-use georepl_replicator::pulsar::__private::{CutoverSync, Reading, Readings};
+use georepl_replicator::pulsar::__private::{CutoverSync, Doubt, Reading, Readings};
 use georepl_replicator::pulsar::failover::{Positions, Subscriptions};
 use georepl_replicator::pulsar::policies::{Policies, Resource, TERMINATED};
+use georepl_replicator::pulsar::source::AnchorState;
 use tokio::time::Instant;
 
 use super::super::facts::{Facts, RemoteSurvey, RemoteTopic, SourceState, Survey};
 use super::super::mode::{Scope, selects};
 use super::run::Run;
 use crate::error::Error;
+use crate::source::pulsar::Notes;
 
 impl Run<'_> {
     pub(super) async fn survey_now(
@@ -73,6 +75,7 @@ impl Run<'_> {
         sync: &mut CutoverSync,
         readings: &mut Readings,
         source: Option<&Positions>,
+        anchor: Option<&AnchorState>,
     ) -> Result<RemoteSurvey, Error> {
         let clients = sync.clients(&readings.remote).await?;
         let Some(mut state) = sync.remote_state(source, readings).await? else {
@@ -84,6 +87,13 @@ impl Run<'_> {
         };
         let topic =
             if state.is_terminated { self.termination(facts).await? } else { RemoteTopic::Open };
+        for (name, synced) in
+            anchor.map(|it| Notes::parse(&it.notes).subscriptions).unwrap_or_default()
+        {
+            if let Some(departure) = Doubt::unrecorded(&synced) {
+                state.departures.entry(name).or_insert(departure);
+            }
+        }
         state.departures.retain(|name, departure| self.request.leaves_alone(name, *departure));
         Ok(RemoteSurvey {
             clients,

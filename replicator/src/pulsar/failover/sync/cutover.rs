@@ -125,12 +125,9 @@ impl SubscriptionSync {
                     .departures();
 
             for name in Box::pin(self.inherited.read(records, view.arrival.as_ref())).await? {
-                let was_consumed = positions.flows.get(&name) > Some(&0);
-                departures.entry(name).or_insert(Departure {
-                    is_early: true,
-                    is_cleared: was_consumed,
-                    was_consumed,
-                });
+                departures
+                    .entry(name)
+                    .or_insert_with_key(|name| Departure::inherited(positions, name));
             }
             departures.retain(|name, _| stats.cursors.contains_key(name));
         }
