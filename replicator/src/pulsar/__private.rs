@@ -14,7 +14,7 @@ pub use super::failover::records::Records;
 pub use super::failover::sync::{CutoverSync, Purpose, Round};
 pub use super::failover::workload::ReadTimes;
 use super::failover::{Clients, Compaction, Positions, Settlement, Subscriptions, TopicStart};
-use super::policies::Policies;
+use super::policies::{Policies, PolicyFinding, Question, Resource, Rules, Settings};
 use super::source::{CursorError, Machine, TopicState};
 use super::{PulsarError, PulsarRemote, PulsarSource, Threat};
 use crate::verify::VerifyError;
@@ -60,6 +60,18 @@ pub async fn read_times(
     settlement: &Settlement,
 ) -> Result<ReadTimes, PulsarError> {
     settlement.workload.times(source, topic).await
+}
+
+/// As [`Policies::apply`], but it changes nothing if the resource `is_switched`.
+pub async fn apply_unless(
+    policies: &Policies,
+    cluster: &str,
+    resource: &Resource,
+    source: &Settings,
+    rules: &Rules<'_>,
+    is_switched: Question<'_>,
+) -> Result<Vec<PolicyFinding>, PulsarError> {
+    policies.apply_unless(cluster, resource, source, rules, is_switched).await
 }
 
 /// The steps that can use a reading.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use georepl_cursor::Place;
-use georepl_replicator::pulsar::__private::Tables;
+use georepl_replicator::pulsar::__private::{Doubt, Tables};
 use georepl_replicator::pulsar::Threat;
 use georepl_replicator::pulsar::failover::{Clients, Departure, Positions, Settlement, Usage};
 use georepl_replicator::verify::Report;
@@ -274,6 +274,11 @@ impl Facts {
     pub(super) fn is_excluded(&self) -> bool {
         let is_missing = self.failure.as_ref().is_some_and(|it| it.kind() == ErrorKind::NotFound);
         self.exclusion.is_some() || (is_missing && self.baseline.is_none())
+    }
+
+    pub(super) fn has_failed_over(&self) -> bool {
+        let mut departures = self.remote.done().into_iter().flat_map(|it| it.departures.values());
+        departures.any(|it| Doubt::of(*it) == Some(Doubt::FailedOver))
     }
 
     pub(super) fn is_compacted(&self) -> bool {

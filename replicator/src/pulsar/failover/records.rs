@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use super::custody::Custody;
+use super::custody::{Custody, Subject};
 use super::topic::Topic;
-use crate::pulsar::PulsarError;
 use crate::pulsar::client::admin::found;
+use crate::pulsar::{PulsarError, PulsarRemote, PulsarSource};
 
 /// A partition and its copy.
 pub struct Records {
@@ -17,6 +17,27 @@ pub struct Records {
 }
 
 impl Records {
+    /// Sends no request.
+    pub fn new(
+        source: &PulsarSource,
+        topic: &str,
+        remote: &PulsarRemote,
+        remote_topic: &str,
+        remote_name: &str,
+    ) -> Self {
+        Self {
+            source: Topic::at_source(source, topic),
+            remote: Topic::at_remote(remote, remote_topic),
+            sender: source.name().clone(),
+            remote_name: remote_name.into(),
+        }
+    }
+
+    /// Whether its producers and its policies live at the remote.
+    pub async fn is_switched(&self) -> Result<bool, PulsarError> {
+        Ok(self.read().await?.moved(Subject::Producers).is_some())
+    }
+
     /// It does not ask the source if the remote has no record.
     pub(super) async fn read(&self) -> Result<Custody, PulsarError> {
         let Some(forth) = self.remote.arrival(&self.sender).await? else {

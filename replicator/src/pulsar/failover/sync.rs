@@ -19,6 +19,7 @@ pub use self::purpose::Purpose;
 use super::audit::{self, Audit, Sides};
 use super::batches::{Applications, Inspection};
 use super::clients::Clients;
+use super::custody::Subject;
 use super::foreign::FirstSync;
 use super::last_sync::{LastSync, RemoteView};
 use super::machine::{Acked, Acks, Machine, Side};
@@ -124,7 +125,14 @@ impl SubscriptionSync {
     pub async fn create_all(&self, subscriptions: &[&str]) -> Result<(), PulsarError> {
         Box::pin(self.remote.cluster.require_admin(&self.remote.name)).await?;
         let existing = self.remote.cursor_names().await?;
-        for name in subscriptions.iter().filter(|name| !existing.contains(**name)) {
+        let mut missing =
+            Vec::from_iter(subscriptions.iter().filter(|name| !existing.contains(**name)));
+        if let Some(records) = self.records().filter(|_| !missing.is_empty()) {
+            // The remote's operator decides about those that live there.
+            let custody = Box::pin(records.read()).await?;
+            missing.retain(|name| custody.moved(Subject::Subscription(name)).is_none());
+        }
+        for name in missing {
             self.remote.subscribe(name).await?;
         }
         Ok(())

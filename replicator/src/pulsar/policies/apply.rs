@@ -23,6 +23,8 @@ const PROPAGATION: Backoff =
     Backoff { first: Duration::from_millis(50), longest: Duration::from_millis(500) };
 const PROPAGATION_POLLS: usize = 5;
 
+pub(crate) type Question<'a> = BoxFuture<'a, Result<bool, PulsarError>>;
+
 fn is_pending(finding: &PolicyFinding) -> bool {
     finding.outcome == PolicyOutcome::Pending
 }
@@ -51,7 +53,19 @@ impl Policies {
         source: &Settings,
         rules: &Rules<'_>,
     ) -> Result<Vec<PolicyFinding>, PulsarError> {
-        let mut findings = self.apply_boxed((name, resource), source, rules).await?;
+        self.apply_unless(name, resource, source, rules, Box::pin(async { Ok(false) })).await
+    }
+
+    /// As [`apply`](Self::apply). It asks whether the resource `is_switched` only before a change.
+    pub(crate) async fn apply_unless(
+        &self,
+        name: &str,
+        resource: &Resource,
+        source: &Settings,
+        rules: &Rules<'_>,
+        is_switched: Question<'_>,
+    ) -> Result<Vec<PolicyFinding>, PulsarError> {
+        let mut findings = self.apply_boxed(name, resource, source, rules, is_switched).await?;
         // A finding has the source's name, which hides that a mapped value also reaches other topics.
         for finding in findings.iter_mut().filter(|_| rules.origin.namespace.is_some()) {
             if matches!(finding.outcome, PolicyOutcome::Copied | PolicyOutcome::Pending) {
@@ -63,9 +77,11 @@ impl Policies {
 
     fn apply_boxed<'a>(
         &'a self,
-        (name, resource): (&'a str, &'a Resource),
+        name: &'a str,
+        resource: &'a Resource,
         source: &'a Settings,
         rules: &'a Rules<'a>,
+        is_switched: Question<'a>,
     ) -> BoxFuture<'a, Result<Vec<PolicyFinding>, PulsarError>> {
         Box::pin(async move {
             let mut sync = Change {
@@ -106,6 +122,10 @@ impl Policies {
             if !rules.writes {
                 sync.foresee_refusals().await?;
                 return Ok(sync.findings);
+            }
+            let is_changed = sync.findings.iter().any(is_pending) || sync.marker != stored.claims;
+            if is_changed && is_switched.await? {
+                return Ok(sync.left_alone());
             }
             let (writing, mut source) = (sync.digests_to_write(), stored.source.clone());
             if let Some(live) =
@@ -155,6 +175,17 @@ impl Change<'_> {
             }
         }
         self.read().await
+    }
+
+    /// The findings of a resource whose applications live at the remote.
+    fn left_alone(mut self) -> Vec<PolicyFinding> {
+        for it in &mut self.findings {
+            if matches!(it.outcome, PolicyOutcome::Pending | PolicyOutcome::Waiting) {
+                it.outcome = PolicyOutcome::Kept;
+                it.detail = "not copied, because the applications have moved to the remote; set it there if they need it".into();
+            }
+        }
+        self.findings
     }
 
     /// Lets a comparison report the values that the remote would refuse.

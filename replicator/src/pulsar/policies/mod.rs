@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::time::Instant;
 
+pub(crate) use self::apply::Question;
 use self::events::Events;
 pub use self::hazards::{EXPIRY, Exposure};
 pub use self::provenance::Live;

@@ -79,6 +79,9 @@ impl Run<'_> {
         let included = || found.partitions.iter().filter(|it| !it.is_excluded());
         let remote = self.remote.clone().permissions(included().all(|it| flags(it).permissions));
         let mut sync = PolicySync::new(self.admin.source(), remote, self.request.mode.writes());
+        if included().any(Facts::has_failed_over) {
+            sync.yield_to_remote();
+        }
         let mut partitions = Vec::new();
         for facts in included().filter(|it| flags(it).policies) {
             partitions.push(facts.topic.clone());

@@ -2,12 +2,13 @@
 
 mod log;
 mod release;
+mod switched;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use georepl_replicator::pulsar::__private::Readings;
+use georepl_replicator::pulsar::__private::{Readings, apply_unless};
 use georepl_replicator::pulsar::PulsarRemote;
 use georepl_replicator::pulsar::policies::{
     COMPACTED, Live, Origin, Policies, PolicyFinding, PolicyOutcome, Resource, Rules,
@@ -36,6 +37,8 @@ pub(crate) struct PolicySync<'a> {
     remote: Remote,
     log: Arc<PolicyLog>,
     writes: bool,
+    /// It leaves a resource alone whose applications live at the remote.
+    yields: bool,
     /// These get their permissions although the remote has none.
     permitted: BTreeSet<Resource>,
     /// The partitions that the caller has just compared.
@@ -54,6 +57,7 @@ impl<'a> PolicySync<'a> {
             remote,
             log: Arc::default(),
             writes,
+            yields: false,
             permitted: BTreeSet::new(),
             equal: BTreeSet::new(),
             since: Instant::now(),
@@ -63,7 +67,17 @@ impl<'a> PolicySync<'a> {
 
     /// A replication's sync, which shares its work with the others to the remote.
     pub(crate) fn shared(source: &'a dyn TopicSource, remote: &Remote, since: Instant) -> Self {
-        Self { log: remote.policy_log(), since, ..Self::new(source, remote.clone(), true) }
+        Self {
+            log: remote.policy_log(),
+            since,
+            yields: true,
+            ..Self::new(source, remote.clone(), true)
+        }
+    }
+
+    /// Makes it leave a resource alone whose applications live at the remote, as a replication's sync does.
+    pub(crate) const fn yield_to_remote(&mut self) {
+        self.yields = true;
     }
 
     /// Includes the permissions of a topic and of its namespace.
@@ -313,7 +327,17 @@ impl<'a> PolicySync<'a> {
                             .await
                     }
                     false => {
-                        policies.apply(target, &record.settings, &rules).await.map_err(Error::from)
+                        let is_switched = Box::pin(self.is_switched(client, there));
+                        apply_unless(
+                            &policies,
+                            self.remote.name(),
+                            there,
+                            &record.settings,
+                            &rules,
+                            is_switched,
+                        )
+                        .await
+                        .map_err(Error::from)
                     }
                 }
             }

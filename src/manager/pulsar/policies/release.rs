@@ -9,6 +9,7 @@ use georepl_replicator::pulsar::policies::{
     EXPIRY, Exposure, HISTORY, Policies, PolicyFinding, PolicyOutcome, Resource, Settings,
 };
 
+use super::switched::partitions;
 use super::{Pair, PolicySync};
 use crate::error::Error;
 use crate::pattern::Pattern;
@@ -172,13 +173,7 @@ impl PolicySync<'_> {
             return Ok(None);
         }
         let policies = &Policies::of_remote(client);
-        let partitions = match resource {
-            Resource::Topic(root) => match client.partitions(root).await?.unwrap_or(0) {
-                0 => vec![root.clone()],
-                count => (0..count).map(|it| format!("{root}-partition-{it}")).collect(),
-            },
-            _ => policies.partitions(resource.name()).await?,
-        };
+        let partitions = partitions(client, resource).await?;
         let endangered = async |partition: String| {
             let original = self.remote.names.revert(&partition);
             let setting = (&*finding.setting, value);

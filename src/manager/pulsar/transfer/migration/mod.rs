@@ -110,7 +110,7 @@ impl PulsarTransfer for Migration<'_> {
         let mut mirror =
             Mirror::new(job, source, Compaction::new(source, topic, client, &job.remote_topic()));
         if !job.remote.subscriptions.is_empty() {
-            let sink = Box::new(self.sync().two_way(source, topic, remote));
+            let sink = Box::new(self.sync());
             let follower = metadata.follower.insert(Follower::new(job, source, cursor, sink));
             let prepared = async {
                 target::create_topic(job).await?;
@@ -131,7 +131,12 @@ impl Migration<'_> {
     }
 
     fn sync(&self) -> SubscriptionSync {
-        SubscriptionSync::new(self.client, &self.job.remote_topic(), self.source.name())
+        let (topic, remote) = self.job.link();
+        SubscriptionSync::new(self.client, &self.job.remote_topic(), self.source.name()).two_way(
+            self.source,
+            topic,
+            remote,
+        )
     }
 
     /// Moves an anchor that replaces a lost one to the remote's last copy, because a read-back has too
