@@ -123,7 +123,10 @@ impl Policies {
                 sync.foresee_refusals().await?;
                 return Ok(sync.findings);
             }
-            let is_changed = sync.findings.iter().any(is_pending) || sync.marker != stored.claims;
+            let waiting = sync.waiting(stored.waiting.as_ref());
+            let is_changed = sync.findings.iter().any(is_pending)
+                || sync.marker != stored.claims
+                || waiting != stored.waiting;
             if is_changed && is_switched.await? {
                 return Ok(sync.left_alone());
             }
@@ -134,12 +137,18 @@ impl Policies {
                 source = live.identify().await?;
             }
             if !writing.is_empty() {
-                stored =
-                    Provenance { source: source.clone(), claims: sync.marker.clone(), writing };
+                stored = Provenance {
+                    source: source.clone(),
+                    claims: sync.marker.clone(),
+                    writing,
+                    waiting,
+                };
                 self.store(resource, &key, &stored).await?;
             }
             let written = sync.write_pending().await;
-            let record = Provenance { source, claims: sync.marker, writing: BTreeMap::new() };
+            let waiting = sync.waiting(stored.waiting.as_ref());
+            let record =
+                Provenance { source, claims: sync.marker, writing: BTreeMap::new(), waiting };
             if record != stored {
                 self.store(resource, &key, &record).await?;
             }
@@ -175,6 +184,22 @@ impl Change<'_> {
             }
         }
         self.read().await
+    }
+
+    /// What a failover has to apply, and an undo to take back.
+    fn waiting(&self, stored: Option<&Settings>) -> Option<Settings> {
+        if self.rules.live.is_none() {
+            return stored.cloned();
+        }
+        let mut waiting = self.source.clone();
+        waiting.retain(|name, value| {
+            match self.findings.iter().rfind(|it| it.setting == *name).map(|it| it.outcome) {
+                Some(PolicyOutcome::Waiting | PolicyOutcome::Held) => true,
+                Some(PolicyOutcome::Kept) => false,
+                _ => table::waits(name, value) && stored.is_some_and(|it| it.contains_key(name)),
+            }
+        });
+        (!waiting.is_empty() || matches!(self.resource, Resource::Namespace(_))).then_some(waiting)
     }
 
     /// The findings of a resource whose applications live at the remote.

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use super::plan::{Claim, Marker, Presence};
 use super::read::{State, tenant_path};
 use super::table::{PROPERTY, digest, split};
-use super::{OWN, Origin, Policies, Resource};
+use super::{OWN, Origin, Policies, Resource, Settings};
 use crate::partition::partition_of;
 use crate::pulsar::PulsarError;
 use crate::pulsar::client::admin::found;
@@ -33,6 +33,10 @@ pub(super) struct Provenance {
     /// The digests of values that are about to be written, so that a crash does not disown them.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) writing: BTreeMap<String, Vec<String>>,
+    /// The source's values that wait for a switch, or that one has released. A namespace stores an empty list
+    /// too, because release 0.1.3 stored none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) waiting: Option<Settings>,
 }
 
 /// A resource of a running source.
@@ -204,7 +208,8 @@ impl Policies {
         key: &str,
         record: &Provenance,
     ) -> Result<(), PulsarError> {
-        let is_empty = record.claims.is_empty() && record.writing.is_empty();
+        let is_empty =
+            record.claims.is_empty() && record.writing.is_empty() && record.waiting.is_none();
         let value = (!is_empty).then(|| json!(record).to_string().into());
         let name = format!("{PROPERTY}/{key}");
         self.write(resource, &name, (None, value.as_ref())).await
