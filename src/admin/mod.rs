@@ -6,6 +6,9 @@
 mod cursors;
 #[cfg(feature = "pulsar")]
 mod cutover;
+#[cfg(feature = "pulsar")]
+#[allow(missing_docs, reason = "only `__private` exports it")]
+pub(crate) mod failover;
 mod ledgers;
 #[cfg(feature = "pulsar")]
 mod policies;

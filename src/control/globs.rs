@@ -41,7 +41,7 @@ impl Globs {
         Self { matching: [topics, &self.matching].concat(), except: self.except.clone() }
     }
 
-    pub(super) fn parse(&self) -> Result<Vec<Pattern>, Error> {
+    pub(crate) fn parse(&self) -> Result<Vec<Pattern>, Error> {
         let mut patterns = Vec::new();
         for glob in &self.matching {
             let mut pattern = Pattern::new(glob)?;

@@ -738,7 +738,7 @@ impl Consent {
 }
 
 impl Run {
-    pub(super) fn mode(self, consent: Consent) -> Mode {
+    pub(crate) fn mode(self, consent: Consent) -> Mode {
         match self {
             Self::Real => consent.mode(),
             Self::Dry => Mode::DryRun,

@@ -92,6 +92,13 @@ impl NameMap {
         Arc::new(Renamed(self.clone(), remote))
     }
 
+    /// Globs for the namespaces into which the remote's copies of a glob's topics can be renamed.
+    #[cfg(feature = "pulsar")]
+    pub(crate) fn widen(&self, glob: &str) -> Vec<String> {
+        let targets = self.0.iter().map(|it| format!("{SCHEME}{}/*", it.to));
+        targets.chain([self.apply(glob)]).collect()
+    }
+
     /// A warning for each rename that applies to none of the topics.
     #[doc(hidden)]
     pub fn unmatched(&self, topics: &[String]) -> Vec<String> {

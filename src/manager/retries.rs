@@ -18,6 +18,20 @@ pub(crate) struct Retries {
 }
 
 impl Retries {
+    /// Returns the first success, or the last failure.
+    pub(crate) async fn run<T, E: Into<Error>, F: Future<Output = Result<T, E>>>(
+        operation: impl Fn() -> F,
+    ) -> Result<T, Error> {
+        let mut retries = Self::default();
+        loop {
+            let error = match Box::pin(operation()).await {
+                Ok(value) => return Ok(value),
+                Err(error) => error.into(),
+            };
+            retries.wait_or_fail(error).await?;
+        }
+    }
+
     /// Waits for the next attempt, or returns the error if there is none.
     pub(crate) async fn wait_or_fail(&mut self, error: Error) -> Result<(), Error> {
         if self.follow(Some(&error)).await { Ok(()) } else { Err(error) }

@@ -8,7 +8,10 @@ use super::Cli;
 use super::names::source_flag;
 
 const GROUPS: [(&str, &[&str]); 7] = [
-    ("Replication", &["check", "replicate", "verify", "cutover", "pause", "resume", "remote"]),
+    (
+        "Replication",
+        &["check", "replicate", "verify", "cutover", "failover", "pause", "resume", "remote"],
+    ),
     ("Daemon", &["run", "reload", "serve"]),
     ("Diagnosis", &["status", "why", "stats-internal"]),
     ("Message", &["publish", "consume", "topic"]),

@@ -80,6 +80,12 @@ fn fill(command: &Command, flags: &mut Flags) -> Result<(), Error> {
     {
         flags.add("--config", path);
     }
+    let is_address = |it: (_, OsString)| it.1.as_bytes().contains(&b'/');
+    if let (None, Some(path), "failover") = (&given, &path, command.get_name())
+        && !(flags.has("--from") && flags.find("--to").is_some_and(is_address))
+    {
+        flags.add("--config", path);
+    }
     let Some(source) = source_flag(command) else { return Ok(()) };
     let to = flags.find("--to").filter(|_| source == "--from");
     // `check` needs no source for a Pulsar address.

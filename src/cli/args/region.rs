@@ -12,6 +12,7 @@ use super::common::{
     Confirmation, MapArg, Output, RegionArg, ReplicationArgs, location, quorums, topic,
 };
 use super::cutover::{self, CutoverArgs};
+use super::failover::{self, FailoverArgs};
 use super::ledger::LedgerCommand;
 use super::peer::{self, ListenArgs};
 use super::quarantine::QuarantineCommand;
@@ -136,6 +137,12 @@ Pulsar address.")]
     /// interrupted and run again.
     #[command(after_help = cutover::EXAMPLES)]
     Cutover(CutoverArgs),
+    /// Make a Pulsar remote the applications' home after its source is lost.
+    ///
+    /// It needs only the remote. It ends the source's control of the subscriptions and the policies there, and
+    /// applies the policies that have waited. It can be interrupted and run again. cutover --undo calls it off.
+    #[command(after_help = failover::EXAMPLES)]
+    Failover(FailoverArgs),
     /// Check whether a Pulsar cluster or a peer is ready for replication.
     ///
     /// For a peer it checks the certificates, both names and the allow list.

@@ -5,6 +5,7 @@ mod check;
 mod connection;
 mod consume;
 mod cutover;
+mod failover;
 mod input;
 mod layout;
 mod ledger;
@@ -52,6 +53,7 @@ pub(crate) async fn run(command: RegionCommand, interrupt: Interrupt) -> Result<
         On::Replicate(args) => replicate::run(args, interrupt).await,
         On::Check(args) => check::run(args, interrupt).await,
         On::Cutover(args) => cutover::run(args, interrupt).await,
+        On::Failover(args) => Box::pin(failover::run(args, interrupt)).await,
         On::Reload(args) => reload::run(args, interrupt).await,
         On::Status { at, watch, topics, matching, verbose, output } => {
             let request = status::Request {

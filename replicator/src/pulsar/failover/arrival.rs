@@ -92,6 +92,11 @@ impl Usage {
         Self { end: End::at(end), backlog: acked.backlog_as_of(ledgers, end), flow_ms }
     }
 
+    /// For the source in a failover at this time.
+    pub(super) const fn unknown(time_ms: u64) -> Self {
+        Self { end: End::at(ORIGIN), backlog: UNKNOWN_BACKLOG, flow_ms: time_ms }
+    }
+
     /// For the producers.
     pub(super) const fn at(end: Place, time_ms: u64) -> Self {
         Self { end: End::at(end), backlog: 0, flow_ms: time_ms }

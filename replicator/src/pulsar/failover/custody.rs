@@ -125,6 +125,35 @@ impl Custody {
     }
 }
 
+/// The remote's record after a failover. It hands no message over, because the source's positions are unknown.
+pub(super) fn after_failover(mut record: Arrival, remote: &Usages) -> Arrival {
+    let time_ms = remote.producers.flow_ms;
+    // The source may have recorded a move back, or a failover in the other direction.
+    let numbers = record.moves.values().chain(&record.switch).map(|it| it.number + 2);
+    let number = numbers.fold(time_ms, u64::max);
+    let usage = Usage::unknown(time_ms);
+    let new =
+        |remote| Move { number, is_early: false, usage, remote: Some(remote), has_returned: false };
+    let in_force = |it: &Move| !it.has_returned && (it.remote.is_some() || it.is_early);
+
+    let switch = record.switch.filter(in_force);
+    record.switch = Some(new(switch.and_then(|it| it.remote).unwrap_or(remote.producers)));
+    for (name, &there) in &remote.subscriptions {
+        let next = match record.moves.get(name).copied().filter(in_force) {
+            Some(earlier) if earlier.is_failover() => Move { number, usage, ..earlier },
+            Some(earlier) => Move { number, ..earlier },
+            // It was created at the remote after the first run.
+            None if switch.is_some_and(Move::is_failover) && !record.moves.contains_key(name) => {
+                continue;
+            }
+            None => new(there),
+        };
+        record.moves.insert(name.clone(), next);
+        record.subscriptions.entry(name.clone()).or_default();
+    }
+    record
+}
+
 fn last(record: &Arrival, subject: Subject<'_>) -> Option<Move> {
     match subject {
         Subject::Subscription(name) => record.moves.get(name).copied(),

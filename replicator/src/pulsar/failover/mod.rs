@@ -24,6 +24,7 @@ mod topic;
 mod batch_index;
 mod delivery;
 pub(super) mod records;
+pub(super) mod standby;
 
 mod guest;
 

@@ -9,6 +9,7 @@ mod provenance;
 mod read;
 mod relief;
 mod table;
+pub(super) mod waiting;
 mod write;
 
 use std::collections::BTreeMap;

@@ -2,6 +2,8 @@
 
 mod log;
 mod release;
+mod source;
+mod stored;
 mod switched;
 
 use std::collections::BTreeSet;
@@ -18,6 +20,7 @@ use tokio::time::{Instant, sleep};
 
 use self::log::Pair;
 pub(super) use self::log::PolicyLog;
+use self::source::PolicySource;
 use super::backup::{PolicyRecord, resources};
 use super::destination::Destination;
 use crate::error::{Error, ErrorKind};
@@ -26,14 +29,12 @@ use crate::manager::remote::Remote;
 use crate::pattern::Pattern;
 use crate::source::{Depth, ReplicationRecord, TopicSource};
 
-/// Only a pattern for a whole namespace matches a topic of this name.
-const ANY_TOPIC: &str = "\u{1}any topic\u{1}";
 const ADMISSIONS: usize = 10;
 const ADMISSION_DELAY: Duration = Duration::from_millis(200);
 
 /// A sync of some topics' policies. Each namespace and each partitioned topic is synced once.
 pub(crate) struct PolicySync<'a> {
-    source: &'a dyn TopicSource,
+    source: PolicySource<'a>,
     remote: Remote,
     log: Arc<PolicyLog>,
     writes: bool,
@@ -52,6 +53,10 @@ pub(crate) struct PolicySync<'a> {
 impl<'a> PolicySync<'a> {
     /// A sync with its own findings. It only compares unless it `writes`.
     pub(crate) fn new(source: &'a dyn TopicSource, remote: Remote, writes: bool) -> Self {
+        Self::of(PolicySource::Running(source), remote, writes)
+    }
+
+    fn of(source: PolicySource<'a>, remote: Remote, writes: bool) -> Self {
         Self {
             source,
             remote,
@@ -168,7 +173,7 @@ impl<'a> PolicySync<'a> {
             (_, Some(region)) => PolicyRecord::namespaces(region).await?,
             _ => Vec::new(),
         };
-        for topic in namespaces.iter().map(|it| format!("persistent://{it}/{ANY_TOPIC}")) {
+        for topic in namespaces.iter().map(|it| any_topic(it)) {
             if let Ok(pairs) = self.pairs(&topic)
                 && patterns.iter().any(|it| it.matches(&topic))
             {
@@ -297,9 +302,9 @@ impl<'a> PolicySync<'a> {
                 format!("cannot {verb} the policies of {}: {error}", here.name()),
             )
         };
-        let back = Some(Origin::new(self.remote.name(), there, here));
+
         let (mut record, live) =
-            self.read_beside(here, back, since).await.map_err(|it| context("read", it))?;
+            self.read_pair(pair, since).await.map_err(|it| context("read", it))?;
         record.settings.extend(released.clone());
         let mut found = Vec::new();
         if record.settings.contains_key(TERMINATED) && !self.is_replicated(here.name()).await? {
@@ -352,6 +357,23 @@ impl<'a> PolicySync<'a> {
         Ok(found)
     }
 
+    async fn read_pair(
+        &self,
+        pair: &Pair,
+        since: Instant,
+    ) -> Result<(PolicyRecord, Option<Live>), Error> {
+        let (here, there) = pair;
+        let PolicySource::Lost { name, .. } = self.source else {
+            return self
+                .read_beside(here, Some(Origin::new(self.remote.name(), there, here)), since)
+                .await;
+        };
+        Ok((
+            PolicyRecord::new(name, here.clone(), self.stored(pair).await?.source_settings()),
+            None,
+        ))
+    }
+
     async fn read(&self, resource: &Resource, since: Instant) -> Result<PolicyRecord, Error> {
         Ok(self.read_beside(resource, None, since).await?.0)
     }
@@ -364,6 +386,7 @@ impl<'a> PolicySync<'a> {
         since: Instant,
     ) -> Result<(PolicyRecord, Option<Live>), Error> {
         let missing = |why| Error::new(ErrorKind::NotFound, why);
+
         let Some(source) = self.source.pulsar() else {
             let region = self.source.region().expect("a source is Pulsar or a region");
             let record = PolicyRecord::load(region, resource).await?;
@@ -385,9 +408,9 @@ impl<'a> PolicySync<'a> {
     /// Whether a topic's own mapping leads into a namespace that gets another one's policies.
     async fn is_guest(&self, (here, there): &Pair, since: Instant) -> Result<bool, Error> {
         let Resource::Namespace(name) = there else { return Ok(false) };
-        let [host, ..] =
-            resources(&self.remote.names.revert(&format!("persistent://{name}/{ANY_TOPIC}")))?;
-        if host == *here {
+        let [host, ..] = resources(&self.remote.names.revert(&any_topic(name)))?;
+        // A guest has stored no waiting policy.
+        if host == *here || self.source.running().is_none() {
             return Ok(false);
         }
         match self.read(&host, since).await {
@@ -397,7 +420,8 @@ impl<'a> PolicySync<'a> {
     }
 
     async fn replication(&self, topic: &str) -> Result<Option<ReplicationRecord>, Error> {
-        let mut record = self.source.inspect(topic, Depth::Replications).await?;
+        let Some(source) = self.source.running() else { return Ok(None) };
+        let mut record = source.inspect(topic, Depth::Replications).await?;
         Ok(record.replications.remove(self.remote.name()))
     }
 
@@ -433,6 +457,11 @@ async fn compare_with_host(
         );
     }
     Ok(found)
+}
+
+/// Only a pattern for the whole namespace matches this topic.
+pub(crate) fn any_topic(namespace: &str) -> String {
+    format!("persistent://{namespace}/\u{1}any topic\u{1}")
 }
 
 fn is_failed(finding: &PolicyFinding) -> bool {

@@ -9,6 +9,7 @@ use georepl_replicator::pulsar::policies::{
     EXPIRY, Exposure, HISTORY, Policies, PolicyFinding, PolicyOutcome, Resource, Settings,
 };
 
+use super::source::PolicySource;
 use super::switched::partitions;
 use super::{Pair, PolicySync};
 use crate::error::Error;
@@ -29,6 +30,9 @@ impl PolicySync<'_> {
                 let other = self.unfinished(&pair.0, selected).await?;
                 for finding in findings.iter_mut().filter(|it| is_waiting(it)) {
                     let harm = match &other {
+                        Some(other) if self.source.running().is_none() => Some(format!(
+                            "it would also apply to the copies of {other}, which has not failed over"
+                        )),
                         Some(other) => Some(format!(
                             "it would also apply to the copies of {other}, which is not selected; if that \
                              has had its cut-over, end its replication with georepl remote remove, \
@@ -141,10 +145,16 @@ impl PolicySync<'_> {
         resource: &Resource,
         selected: &BTreeSet<String>,
     ) -> Result<Option<String>, Error> {
+        let source = match self.source {
+            PolicySource::Running(source) => source,
+            PolicySource::Lost { standbys, .. } => {
+                return Ok(standbys.iter().find(|it| covers(resource, it)).cloned());
+            }
+        };
         let namespace = [Pattern::new(&format!("persistent://{}/*", resource.namespace()?))?];
         let topics = match (resource, self.source.pulsar()) {
-            (Resource::Topic(root), Some(_)) => self.source.partitions_of(root.clone()).await,
-            _ => self.source.topics(&namespace, &|_| false).await?,
+            (Resource::Topic(root), Some(_)) => source.partitions_of(root.clone()).await,
+            _ => source.topics(&namespace, &|_| false).await?,
         };
         for topic in topics.into_iter().filter(|it| covers(resource, it)) {
             let is_unfinished = match self.source.pulsar() {
@@ -186,7 +196,8 @@ impl PolicySync<'_> {
                     let clients = Subscriptions::of(source, &original).clients().await?;
                     exposure = Exposure::Live(clients.unwrap_or_default().subscriptions);
                 }
-                let record = self.read(&Resource::Partition(original), self.since).await?;
+                let pair = (Resource::Partition(original), Resource::Partition(partition.clone()));
+                let (record, _) = self.read_pair(&pair, self.since).await?;
                 let has_history = record.settings.contains_key(HISTORY);
                 harm = policies.endangered(&partition, setting, (&exposure, has_history)).await?;
             }

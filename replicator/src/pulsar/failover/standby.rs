@@ -1,0 +1,115 @@
+//! A remote's partition on the day that its source is gone.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+use super::arrival::Arrival;
+use super::clients::is_carried;
+use super::custody::{Custody, Subject, Usages, after_failover};
+use super::machine::Scanned;
+use super::origin::TopicStart;
+use super::topic::Topic;
+use crate::message::{Facts, unix_time_ms};
+use crate::pulsar::client::admin::{COMPACTION_CURSOR, found};
+use crate::pulsar::client::ledgers::{Ledgers, ORIGIN};
+use crate::pulsar::{PulsarError, PulsarRemote};
+use crate::verify::Provenance;
+
+/// The newest copy is the last entry, unless the remote has producers.
+const TAIL_ENTRIES: [u64; 3] = [1, 64, 4_096];
+
+/// What the remote alone shows of one partition.
+pub struct Standby {
+    topic: Topic,
+    sender: String,
+    record: Option<Arrival>,
+    usages: Usages,
+    /// The address of the source's replicator, if that is connected.
+    pub replicator: Option<String>,
+    /// When the last copy was published, in Unix milliseconds. `None` if the last retained entries have none.
+    pub newest_copy_ms: Result<Option<u64>, PulsarError>,
+}
+
+impl Standby {
+    /// `None` for a partition that no client has used.
+    pub async fn read(
+        remote: &PulsarRemote,
+        topic: &str,
+        sender: &str,
+    ) -> Result<Option<Self>, PulsarError> {
+        let topic = Topic::at_remote(remote, topic);
+        let Some(mut stats) = found(topic.stats().await)? else { return Ok(None) };
+        let internals = topic.internal_stats().await?;
+        let cursors = internals.cursors.iter().filter(|(name, _)| {
+            *name != COMPACTION_CURSOR
+                && stats.subscriptions.get(*name).is_some_and(|it| is_carried(name, it))
+        });
+        Ok(Some(Self {
+            usages: Usages::of(
+                &internals.ledgers,
+                cursors.map(|(name, it)| (name, &it.acked)),
+                unix_time_ms(),
+            ),
+            record: topic.arrivals(&internals).await?.remove(sender),
+            replicator: stats.inbound.remove(sender),
+            newest_copy_ms: Box::pin(newest_copy(&topic, &internals.ledgers, sender)).await,
+            sender: sender.into(),
+            topic,
+        }))
+    }
+
+    /// In entries, by subscription.
+    pub fn backlogs(&self) -> BTreeMap<String, u64> {
+        self.usages
+            .subscriptions
+            .iter()
+            .map(|(name, it)| (name.clone(), it.backlog.max(0).cast_unsigned()))
+            .collect()
+    }
+
+    /// Whether it shows that a cluster of that name has replicated to it.
+    pub const fn knows_sender(&self) -> bool {
+        self.record.is_some()
+            || self.replicator.is_some()
+            || matches!(self.newest_copy_ms, Ok(Some(_)))
+    }
+
+    /// Whether it has had its GO or its failover.
+    pub fn is_switched(&self) -> bool {
+        let custody = Custody { forth: self.record.clone(), back: None };
+        custody.moved(Subject::Producers).is_some_and(|it| !it.has_returned)
+    }
+
+    /// Records that its applications live here. `original` is its name at the source.
+    pub async fn fail_over(&self, original: &str) -> Result<(), PulsarError> {
+        let record = self.record.clone().unwrap_or_else(|| Arrival::new(original, 0));
+        Ok(self
+            .topic
+            .store_arrival(&self.sender, Some(&after_failover(record, &self.usages)))
+            .await?)
+    }
+}
+
+async fn newest_copy(
+    topic: &Topic,
+    ledgers: &Ledgers,
+    sender: &str,
+) -> Result<Option<u64>, PulsarError> {
+    let (entries, mut end, mut newest) =
+        (ledgers.count(ORIGIN, ledgers.end()), ledgers.end(), None);
+    for tail in TAIL_ENTRIES {
+        let start = ledgers.advance(ledgers.start(), entries.saturating_sub(tail));
+        if newest.is_some() || ledgers.count(start, end) == 0 {
+            break;
+        }
+        let visit = |entry: Scanned, facts: &Facts<'_>| {
+            if Provenance::of(facts, sender).is_sent() {
+                newest = Some(entry.publish_time_ms);
+            }
+            ControlFlow::Continue(())
+        };
+        topic.scan((start, end), ("", TopicStart::default()), visit).await?;
+        end = start;
+    }
+    Ok(newest)
+}

@@ -1,0 +1,268 @@
+//! Makes a Pulsar remote the home of the applications, without a request to the source.
+
+mod report;
+
+use std::collections::BTreeSet;
+
+use futures::FutureExt;
+use georepl_replicator::pulsar::__private::Standby;
+use georepl_replicator::pulsar::policies::{PolicyOutcome, Resource};
+
+pub use self::report::{FailoverPartition, FailoverReport};
+use super::Admin;
+use crate::error::{Error, ErrorKind};
+use crate::finding::counted;
+use crate::manager::pulsar::{PolicySync, any_topic};
+use crate::manager::{Remote, Retries};
+use crate::pattern::Pattern;
+use crate::source::Mode;
+use crate::source::pulsar::namespaces;
+
+pub struct Failover {
+    /// The source's name.
+    pub from: String,
+    /// An operator has typed it, so the remote has to confirm it.
+    pub is_name_typed: bool,
+    /// The remote's cluster as a source, which lists its topics.
+    pub listing: Admin,
+    pub remote: Remote,
+    /// For the source's names. Without any, it selects each namespace that the source has replicated to.
+    pub patterns: Vec<Pattern>,
+    /// They are a daemon's rules, which may wait for their first topic.
+    pub may_match_nothing: bool,
+    pub mode: Mode,
+}
+
+/// A partition of the remote, by its name at the source.
+struct Partition {
+    topic: String,
+    standby: Result<Option<Standby>, Error>,
+}
+
+impl Failover {
+    /// If the future is dropped, run it again.
+    pub async fn run(&self) -> Result<FailoverReport, Error> {
+        if self.from == self.remote.name() {
+            return Err(Error::invalid(
+                "--from names the cluster that is gone, and --to the other one",
+            ));
+        }
+        let mut report = FailoverReport {
+            from: self.from.clone(),
+            to: self.remote.name().into(),
+            dry_run: !self.mode.applies(),
+            ..FailoverReport::default()
+        };
+        let (selected, neighbours) = self.list(&mut report.warnings).await?;
+        let mut selected = self.read(&selected).await?;
+        self.confirm_source(&mut selected, &mut report.warnings).await?;
+        self.confirm_absence(&selected, &mut report.warnings)?;
+
+        // The records come first, because they protect the backlogs from a source that returns.
+        let names = Vec::from_iter(selected.iter().map(|it| it.topic.clone()));
+        let record = |topic| {
+            self.record(&selected[names.binary_search(&topic).expect("they are sorted")]).boxed()
+        };
+        report.partitions = self.listing.for_topics(&names, record).await?;
+        report.newest_copy_ms = report.partitions.iter().filter_map(|it| it.newest_copy_ms).max();
+        Box::pin(self.release_policies(&mut report, &neighbours)).await?;
+        report.complete = report.partitions.iter().all(|it| it.error.is_none())
+            && report.policies.iter().all(|it| it.outcome != PolicyOutcome::Failed);
+        Ok(report)
+    }
+
+    fn selects(&self, topic: &str) -> bool {
+        self.patterns.is_empty() || self.patterns.iter().any(|it| it.matches(topic))
+    }
+
+    /// For the remote's namespaces that can have a selected topic.
+    fn remote_patterns(&self) -> Vec<Pattern> {
+        let all = self.patterns.is_empty().then(|| "*".to_owned());
+        let globs = self.patterns.iter().flat_map(|it| self.remote.names.widen(&it.full_glob()));
+        globs.chain(all).map(|it| Pattern::unchecked(&it).widened()).collect()
+    }
+
+    /// `None` for a topic of the remote to which none of the source is mapped.
+    fn original(&self, there: &str) -> Option<String> {
+        Some(self.remote.names.revert(there)).filter(|it| self.remote.topic_name(it) == there)
+    }
+
+    /// The selected partitions in order, and the others of their namespaces.
+    async fn list(&self, warnings: &mut Vec<String>) -> Result<(Vec<String>, Vec<String>), Error> {
+        let to = self.remote.name();
+        let listed = self.listing.source().topics(&self.remote_patterns(), &|_| false).await;
+        let listed = listed.map_err(|it| it.context(&format!("cannot list the topics of {to}")))?;
+        let originals = BTreeSet::from_iter(listed.iter().filter_map(|it| self.original(it)));
+        let (selected, mut others): (Vec<_>, Vec<_>) =
+            originals.into_iter().partition(|it| self.selects(it));
+        for pattern in
+            self.patterns.iter().filter(|it| !selected.iter().any(|topic| it.matches(topic)))
+        {
+            let unmatched = format!(
+                "in {to}, {}, and repeat any --map of the replication",
+                pattern.describe_unmatched()
+            );
+            if selected.is_empty() || !self.may_match_nothing {
+                return Err(Error::new(ErrorKind::NotFound, unmatched));
+            }
+            warnings.push(unmatched);
+        }
+        let namespaces = BTreeSet::from_iter(selected.iter().map(|it| namespace(it)));
+        others.retain(|it| namespaces.contains(&namespace(it)));
+        Ok((selected, others))
+    }
+
+    async fn read(&self, topics: &[String]) -> Result<Vec<Partition>, Error> {
+        let client =
+            self.remote.pulsar().ok_or_else(|| Error::invalid("failover needs a Pulsar remote"))?;
+        let read = async |topic: String| {
+            let there = self.remote.topic_name(&topic);
+            Partition {
+                standby: Retries::run(|| Standby::read(client, &there, &self.from)).await,
+                topic,
+            }
+        };
+        if topics.is_empty() { Ok(Vec::new()) } else { self.listing.for_topics(topics, read).await }
+    }
+
+    /// A record under a misspelt name would protect nothing.
+    async fn confirm_source(
+        &self,
+        selected: &mut Vec<Partition>,
+        warnings: &mut Vec<String>,
+    ) -> Result<(), Error> {
+        let (from, to) = (&self.from, self.remote.name());
+        let with_copies =
+            selected.iter().filter(|it| it.found().is_some_and(Standby::knows_sender));
+        let mut known = BTreeSet::from_iter(with_copies.map(|it| namespace(&it.topic)));
+        let mut unknown = BTreeSet::new();
+        let policies = PolicySync::without_source(from, &[], self.remote.clone(), false);
+        for Partition { topic, .. } in selected.iter() {
+            let name = namespace(topic);
+            if !known.contains(&name) && !unknown.contains(&name) {
+                let has_policies = Retries::run(|| policies.has_reached(topic)).await?;
+                if has_policies {
+                    known.insert(name)
+                } else {
+                    unknown.insert(name)
+                };
+            }
+        }
+        if known.is_empty() && (self.is_name_typed || self.patterns.is_empty()) {
+            let unread = selected.iter().find_map(|it| it.standby.as_ref().err().cloned());
+            return Err(unread.unwrap_or_else(|| Error::new(ErrorKind::NotFound, format!(
+                "{to} shows no copy and no policy of a cluster {from}; check that name; if {to} has trimmed all copies, \
+                 select the topics, and give --from the replication's source address, which is not contacted"
+            ))));
+        }
+        let mut effect = "";
+        if self.patterns.is_empty() {
+            selected.retain(|it| it.standby.is_err() || known.contains(&namespace(&it.topic)));
+            effect = ", so it is left out; --match selects it";
+        }
+        warnings.extend(
+            unknown.iter().map(|it| format!("{it} shows no copy and no policy of {from}{effect}")),
+        );
+        Ok(())
+    }
+
+    /// A replication closes its producer when it loses its source.
+    fn confirm_absence(
+        &self,
+        selected: &[Partition],
+        warnings: &mut Vec<String>,
+    ) -> Result<(), Error> {
+        let addresses =
+            Vec::from_iter(selected.iter().filter_map(|it| it.found()?.replicator.as_ref()));
+        let Some(first) = addresses.first() else { return Ok(()) };
+        let alive = format!(
+            "a replication at {first} is connected to {}, so {} may be alive; if it is, georepl cutover moves the \
+             applications without repeats",
+            counted(addresses.len(), "partition"),
+            self.from
+        );
+        self.mode.guard(&alive)?;
+        warnings.push(if self.mode.applies() {
+            alive
+        } else {
+            alive + "; a failover now needs --yes"
+        });
+        Ok(())
+    }
+
+    async fn record(&self, partition: &Partition) -> FailoverPartition {
+        let Partition { topic, standby } = partition;
+        let mut row = FailoverPartition {
+            topic: topic.clone(),
+            remote_topic: self.remote.topic_name(topic),
+            ..<_>::default()
+        };
+        let standby = match standby {
+            Ok(Some(standby)) => standby,
+            Ok(None) => {
+                row.warnings.push("no replication has reached it; run failover again once the applications use it".into());
+                return row;
+            }
+            Err(error) => return FailoverPartition { error: Some(error.to_string()), ..row },
+        };
+        match &standby.newest_copy_ms {
+            Ok(time) => row.newest_copy_ms = *time,
+            Err(error) => row.warnings.push(format!("cannot read its newest copy: {error}")),
+        }
+        (row.backlogs, row.replicating) = (standby.backlogs(), standby.replicator.is_some());
+        if row.backlogs.is_empty() {
+            row.warnings.push("it has no subscription, so a consumer starts at its initial position, by default the latest".into());
+        }
+        if self.mode.applies() {
+            row.error =
+                Retries::run(|| standby.fail_over(topic)).await.err().map(|it| it.to_string());
+        }
+        row
+    }
+
+    async fn release_policies(
+        &self,
+        report: &mut FailoverReport,
+        neighbours: &[String],
+    ) -> Result<(), Error> {
+        let (mut recorded, mut standbys) = (Vec::new(), Vec::new());
+        for it in &report.partitions {
+            if it.error.is_none() { &mut recorded } else { &mut standbys }.push(it.topic.clone());
+        }
+        let stays = |it: &Partition| {
+            it.standby.is_err()
+                || it.found().is_some_and(|it| it.knows_sender() && !it.is_switched())
+        };
+        standbys.extend(self.read(neighbours).await?.into_iter().filter(stays).map(|it| it.topic));
+
+        let cluster = self
+            .listing
+            .source()
+            .pulsar()
+            .ok_or_else(|| Error::invalid("failover needs a Pulsar remote"))?;
+        let listed = namespaces(cluster, &self.remote_patterns()).await?;
+        let originals = listed.iter().filter_map(|it| self.original(&any_topic(it)));
+        let whole =
+            Vec::from_iter(originals.filter(|it| self.selects(it)).map(|it| namespace(&it)));
+
+        let sync = PolicySync::without_source(
+            &self.from,
+            &standbys,
+            self.remote.clone(),
+            self.mode.applies(),
+        );
+        report.policies = sync.release_stored(&recorded, &whole).await?;
+        Ok(())
+    }
+}
+
+impl Partition {
+    fn found(&self) -> Option<&Standby> {
+        self.standby.as_ref().ok()?.as_ref()
+    }
+}
+
+/// The request for a topic with an invalid name reports that.
+fn namespace(topic: &str) -> String {
+    Resource::Topic(topic.into()).namespace().unwrap_or_default()
+}

@@ -1,0 +1,103 @@
+//! Takes the source's name, the remote and the topics from the flags, or else from a daemon's configuration.
+
+use georepl::__private::Failover;
+use georepl::manager::{Manager, Pattern, PulsarTarget};
+use georepl::{Admin, Error};
+
+use crate::cli::args::{FailoverArgs, consent};
+use crate::config::file::Config;
+use crate::config::{Location, Pulsar, Remote, full_pattern};
+use crate::control::protocol::{Globs, Renames, Run};
+
+pub(super) fn of(args: FailoverArgs) -> Result<Failover, Error> {
+    let config = args.config.as_deref().map(Config::read).transpose()?;
+    let to = remote(args.remote.as_deref(), config.as_ref())?;
+    let name = to.name().filter(|_| to.has_admin()).ok_or_else(|| {
+        Error::invalid("failover needs admin=URL and #NAME in the remote's address")
+    })?;
+
+    let mut renames = Renames::from(args.map);
+    renames.0.extend(
+        config.iter().filter_map(|it| it.remotes.get(name)).flat_map(|it| it.map.0.clone()),
+    );
+    renames.0.sort();
+    renames.0.dedup();
+
+    // `--except` alone narrows the rules.
+    let globs = args.matching.globs().and(&args.topics);
+    let rules = config.as_ref().filter(|_| globs.matching.iter().all(|it| it == "*"));
+    Ok(Failover {
+        from: source_name(args.source.as_deref(), config.as_ref())?,
+        is_name_typed: args.source.as_deref().is_some_and(is_name),
+        listing: Admin::new(Manager::for_pulsar(to.source()?)),
+        remote: PulsarTarget::new(to.remote(None)?).map(renames.parse()?).named(name),
+        patterns: rules
+            .map_or_else(|| globs.parse(), |it| patterns_of_rules(it, name, &globs.except))?,
+        may_match_nothing: rules.is_some(),
+        mode: if args.dry_run { Run::Dry } else { Run::Real }.mode(consent(args.yes)),
+    })
+}
+
+fn is_name(text: &str) -> bool {
+    !text.is_empty() && !text.contains(['/', '?', '#', '=', '@'])
+}
+
+fn address(flag: &str, text: &str) -> Result<Pulsar, Error> {
+    text.parse().map_err(|why| Error::invalid(format!("invalid {flag}: {why}")))
+}
+
+fn source_name(given: Option<&str>, config: Option<&Config>) -> Result<String, Error> {
+    let name = match (given, config.map(|it| &it.region.0)) {
+        (Some(name), _) if is_name(name) => Some(name.to_owned()),
+        (Some(text), _) => address("--from", text)?.name().map(Into::into),
+        (None, Some(Location::Pulsar(source))) => source.name().map(Into::into),
+        (None, _) => None,
+    };
+    name.ok_or_else(|| {
+        Error::invalid("failover needs the name of a Pulsar source, such as --from west")
+    })
+}
+
+fn remote(given: Option<&str>, config: Option<&Config>) -> Result<Pulsar, Error> {
+    let config = match (given, config) {
+        (_, Some(config)) if given.is_none_or(is_name) => config,
+        (Some(text), _) => return address("--to", text),
+        (None, _) => {
+            return Err(Error::invalid("failover needs --to ADDRESS, or a daemon's --config FILE"));
+        }
+    };
+    let clusters = config.remotes.iter().filter_map(|(name, table)| match &table.url.0 {
+        Remote::Pulsar(to) => Some((name.as_str(), to)),
+        _ => None,
+    });
+    match Vec::from_iter(clusters.clone().filter(|(name, _)| given.is_none_or(|it| it == *name)))[..]
+    {
+        [(name, to)] => Ok(to.with_name(name)),
+        _ => {
+            let names = Vec::from_iter(clusters.map(|(name, _)| name)).join(", ");
+            Err(Error::invalid(format!(
+                "give --to an address, or one of the configuration's Pulsar remotes: [{names}]"
+            )))
+        }
+    }
+}
+
+fn patterns_of_rules(
+    config: &Config,
+    remote: &str,
+    except: &[String],
+) -> Result<Vec<Pattern>, Error> {
+    let full = |globs: &[String]| Vec::from_iter(globs.iter().map(|it| full_pattern(it)));
+    let mut patterns = Vec::new();
+    for rule in config.rules.iter().filter(|it| it.to.0.iter().any(|it| it == remote)) {
+        patterns.extend(
+            Globs::new(full(&rule.patterns.0), [&full(&rule.except.0), except].concat()).parse()?,
+        );
+    }
+    match patterns.is_empty() {
+        true => Err(Error::invalid(format!(
+            "no rule sends topics to {remote}; select them with --match"
+        ))),
+        false => Ok(patterns),
+    }
+}

@@ -1,0 +1,110 @@
+//! Acts on the waiting policies that the remote has stored.
+
+use std::collections::BTreeSet;
+
+use futures::{StreamExt, stream};
+use georepl_replicator::pulsar::__private::Waiting;
+use georepl_replicator::pulsar::policies::{
+    Origin, Policies, PolicyFinding, PolicyOutcome, Resource, Settings,
+};
+
+use super::source::PolicySource;
+use super::{Pair, PolicySync, any_topic};
+use crate::error::Error;
+use crate::manager::remote::Remote;
+
+const CONCURRENT_RESOURCES: usize = 16;
+const NOT_STORED: &str = "unknown, because no replication with --policies has stored them; set the TTL, the backlog \
+    quotas and the rate limits at the remote yourself";
+
+impl<'a> PolicySync<'a> {
+    /// For a source that is gone. The `standbys` are its partitions that stay there.
+    pub(crate) fn without_source(
+        name: &'a str,
+        standbys: &'a [String],
+        remote: Remote,
+        writes: bool,
+    ) -> Self {
+        Self::of(PolicySource::Lost { name, standbys }, remote, writes)
+    }
+
+    /// Whether the remote has got the policies of a topic's namespace from this source.
+    pub(crate) async fn has_reached(&self, topic: &str) -> Result<bool, Error> {
+        Ok(self.stored(&self.pairs(topic)?[0]).await?.knows_source())
+    }
+
+    /// Applies the stored policies of these partitions, and of further namespaces, as a cut-over does.
+    pub(crate) async fn release_stored(
+        &self,
+        partitions: &[String],
+        namespaces: &[String],
+    ) -> Result<Vec<PolicyFinding>, Error> {
+        let in_use = &self.resources(partitions, &[])?;
+        let examine = async |pair: Pair| {
+            let examined = self.examine_stored(&pair, in_use.contains(&pair)).await;
+            let settings =
+                examined.inspect_err(|error| self.note(&pair, error)).unwrap_or_default();
+            (pair, settings)
+        };
+        let all = Vec::from_iter(self.resources(partitions, namespaces)?.into_iter().map(examine));
+        let stored: Vec<_> = stream::iter(all).buffered(CONCURRENT_RESOURCES).collect().await;
+        self.hold(partitions).await;
+        if self.writes {
+            self.release(partitions).await;
+        }
+
+        // The source's other values are unknown, so a difference in them means nothing.
+        let mut findings = Vec::new();
+        for (pair, settings) in stored {
+            let is_known = |it: &PolicyFinding| {
+                it.outcome != PolicyOutcome::Kept || settings.contains_key(&it.setting)
+            };
+            findings.extend(self.log.of(&pair).into_iter().filter(is_known));
+        }
+        for it in findings.iter_mut().filter(|it| it.outcome == PolicyOutcome::Waiting) {
+            it.detail = "would be applied".into();
+        }
+        Ok(findings)
+    }
+
+    async fn examine_stored(&self, pair: &Pair, has_topics: bool) -> Result<Settings, Error> {
+        let values = self.stored(pair).await?.values();
+        match (&values, &pair.0) {
+            (Some(values), _) if !values.is_empty() => self.copy(pair, &Settings::new()).await?,
+            (None, Resource::Namespace(_)) if has_topics => {
+                let mut unknown =
+                    PolicyFinding::new(&pair.0, "policies", PolicyOutcome::Unsupported);
+                unknown.detail = NOT_STORED.into();
+                self.log.record(pair, self.remote.name(), vec![unknown]);
+            }
+            _ => {}
+        }
+        Ok(values.unwrap_or_default())
+    }
+
+    /// The namespaces, and then the topics.
+    fn resources(
+        &self,
+        partitions: &[String],
+        namespaces: &[String],
+    ) -> Result<BTreeSet<Pair>, Error> {
+        let mut pairs = BTreeSet::new();
+        for partition in partitions {
+            pairs.extend(self.pairs(partition)?.into_iter().take(2));
+        }
+        for namespace in namespaces {
+            pairs.extend(self.pairs(&any_topic(namespace))?.into_iter().take(1));
+        }
+        Ok(pairs)
+    }
+
+    pub(super) async fn stored(&self, pair: &Pair) -> Result<Waiting, Error> {
+        let client = self
+            .remote
+            .pulsar()
+            .ok_or_else(|| Error::invalid("the remote is no Pulsar cluster"))?;
+        let (here, there) = pair;
+        let origin = Origin::new(self.source.name(), here, there);
+        Ok(Waiting::read(&Policies::of_remote(client), there, origin, self.since).await?)
+    }
+}
