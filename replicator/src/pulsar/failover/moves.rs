@@ -3,13 +3,17 @@
 
 use std::collections::BTreeMap;
 
-use super::arrival::{Arrival, Move, Usage};
+use georepl_cursor::Place;
+
+use super::arrival::{Arrival, End, Move, Usage};
 use super::custody::{Custody, Subject, Usages};
 use super::records::Records;
 use super::report::{Record, Synced};
 use super::subscriptions::Positions;
 use super::topic::Topic;
 use crate::pulsar::PulsarError;
+use crate::pulsar::client::admin::TopicStats;
+use crate::pulsar::client::ledgers::{Ledgers, ORIGIN};
 
 /// A subscription that has had its GO.
 #[derive(Clone, Copy, Debug, Default)]
@@ -109,18 +113,47 @@ impl<'a> Moves<'a> {
         departures
     }
 
-    /// What a sync reports in place of moving them.
-    pub(super) async fn results(
+    pub(super) fn is_any_at_source(&self) -> bool {
+        self.at_source().next().is_some()
+    }
+
+    /// The record that also hands over the copies that have arrived since the switch, if there are any. The
+    /// remote trims them once they are consumed, and a move back would then repeat their originals.
+    pub(super) fn with_late_copies(
         &self,
-        source: &Topic,
+        topic: &str,
+        results: &BTreeMap<String, Synced>,
+        remote: &Ledgers,
+    ) -> Option<Arrival> {
+        self.custody.moved(Subject::Producers)?;
+        let Positions { published, start, mark_deletes, unselected, .. } = self.positions;
+        let end = End::at(Place::after((*published)?));
+        let record = self.custody.forth.clone().filter(|it| it.end < end)?;
+        let mut record = record.of_topic(topic, start.created_ms);
+        record.end = end;
+        record.copies_end =
+            record.copies_end.max(End::at(remote.last().map_or(ORIGIN, Place::after)));
+        for name in mark_deletes.keys().chain(unselected) {
+            let was_synced =
+                |it: &Synced| it.missing == 0 && (it.through.is_some() || record.has_moved(name));
+            let has_all =
+                record.moves.contains_key(name) && results.get(name).is_some_and(was_synced);
+            let handed_over = record.subscriptions.entry(name.clone()).or_default();
+            if has_all {
+                *handed_over = Some(end);
+            }
+        }
+        Some(record)
+    }
+
+    /// What a sync reports in place of moving them. The `stats` are the source's.
+    pub(super) fn results(
+        &self,
+        stats: &TopicStats,
         earlier: &BTreeMap<String, Synced>,
         is_two_way: bool,
-    ) -> Result<BTreeMap<String, Synced>, PulsarError> {
+    ) -> BTreeMap<String, Synced> {
         let mut results = BTreeMap::new();
-        if self.at_source().next().is_none() {
-            return Ok(results);
-        }
-        let stats = source.stats().await?;
         for (name, moved) in self.at_source() {
             let now = stats.subscriptions.get(name);
             let departure =
@@ -140,6 +173,7 @@ impl<'a> Moves<'a> {
                 name.clone(),
                 Synced {
                     through,
+                    missing: earlier.get(name).map_or(0, |it| it.missing),
                     has_moved: true,
                     has_stayed,
                     may_have_stayed,
@@ -148,7 +182,7 @@ impl<'a> Moves<'a> {
                 },
             );
         }
-        Ok(results)
+        results
     }
 }
 

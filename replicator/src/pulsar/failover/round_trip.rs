@@ -4,6 +4,7 @@ use std::fmt;
 
 use georepl_cursor::Place;
 
+use super::arrival::Arrival;
 use super::topic::Topic;
 use crate::pulsar::client::admin::{Quota, found, permitted};
 use crate::pulsar::{PulsarError, PulsarRemote, PulsarSource};
@@ -65,7 +66,11 @@ impl RoundTrip {
         let Some(stats) = permitted(self.remote.internal_stats().await)? else { return Ok(None) };
         let created_ms = self.source.created_ms().await?;
         let arrival = self.remote.arrivals(&stats).await?.remove(&self.sender);
-        Ok(arrival.filter(|it| it.is_from(&self.source.name, created_ms)).map(|it| it.end.place()))
+        // Without a move back, a copy after the switch came from an anchor that is missing now.
+        let end = |it: Arrival| {
+            it.switch.filter(|it| !it.has_returned).map_or(it.end, |it| it.usage.end).place()
+        };
+        Ok(arrival.filter(|it| it.is_from(&self.source.name, created_ms)).map(end))
     }
 }
 

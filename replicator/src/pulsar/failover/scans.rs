@@ -40,6 +40,8 @@ pub(super) struct Findings {
 pub(super) struct Census {
     /// The messages that were published to the remote.
     pub(super) local: Runs,
+    /// Those of them that their producers have not kept from the source.
+    pub(super) replicable: Runs,
     /// Those that a third cluster has sent there.
     pub(super) foreign: Runs,
     /// The source has a message of the remote that names no position.
@@ -59,6 +61,7 @@ impl Census {
         Self {
             horizons,
             local: Runs::new(ORIGIN),
+            replicable: Runs::new(ORIGIN),
             foreign: Runs::new(ORIGIN),
             has_unplaced_echo: false,
             copies_end: ORIGIN,
@@ -181,7 +184,12 @@ impl Scans<'_> {
                     (Some(_), _) => {
                         census.copies_end = census.copies_end.max(Place::after(entry.at))
                     }
-                    (None, Route::Local) => census.local.insert(entry.at, entry.at),
+                    (None, Route::Local) => {
+                        census.local.insert(entry.at, entry.at);
+                        if facts.is_meant_for(self.sender) {
+                            census.replicable.insert(entry.at, entry.at);
+                        }
+                    }
                     (None, _) => census.foreign.insert(entry.at, entry.at),
                 }
             }

@@ -1,6 +1,7 @@
 //! Drives one [`Machine`] per subscription of a partition. The machines share each scan.
 
 mod cutover;
+mod ended;
 mod holds;
 mod purpose;
 
@@ -23,14 +24,14 @@ use super::custody::Subject;
 use super::foreign::FirstSync;
 use super::last_sync::{LastSync, RemoteView};
 use super::machine::{Acked, Acks, Machine, Side};
-use super::moves::{Inherited, Moves};
+use super::moves::Inherited;
 use super::records::Records;
 use super::report::{Failover, Synced};
 use super::runs::entries_in;
 use super::scans::{Census, Findings, Scans};
 use super::subscriptions::Positions;
 use super::topic::Topic;
-use crate::pulsar::client::admin::{CursorStats, InternalStats, Reading, Readings, found};
+use crate::pulsar::client::admin::{InternalStats, Reading, Readings, found};
 use crate::pulsar::client::ledgers::{Ledgers, ORIGIN};
 use crate::pulsar::wire::ServerError;
 use crate::pulsar::{PulsarError, PulsarRemote, PulsarSource};
@@ -488,30 +489,6 @@ impl SubscriptionSync {
         Ok(ledgers)
     }
 
-    async fn find_ended(
-        &mut self,
-        positions: &Positions,
-        synced: &BTreeMap<String, Synced>,
-        remote_cursors: &BTreeMap<String, CursorStats>,
-    ) -> Result<(), PulsarError> {
-        let (Some(records), Some(remote)) = (self.records(), &self.latest) else {
-            return Ok(());
-        };
-        let Records { source, remote_name, .. } = &records;
-        let moves = Moves::new(source, positions, remote_name, remote.arrival.as_ref());
-        self.ended = moves.results(source, synced, remote.sent_back.is_some()).await?;
-
-        for name in self.inherited.read(records, remote.arrival.as_ref()).await? {
-            if remote_cursors.contains_key(&name) {
-                self.ended
-                    .entry(name)
-                    .or_insert_with(|| Synced { has_moved: true, ..Synced::default() });
-            }
-        }
-        self.audits.retain(|name, _| !self.ended.contains_key(name));
-        Ok(())
-    }
-
     fn on_cursor(&mut self, name: &str, cursor: Acked, positions: &Positions, synced: &Synced) {
         let individual = positions.acked.get(name).map(|it| it.ranges.clone()).unwrap_or_default();
         let Some(machine) = self.machines.get_mut(name) else {
@@ -547,7 +524,7 @@ impl SubscriptionSync {
         }
         for (name, machine) in &mut self.machines {
             machine.on_handed_over(
-                census.local.before(arrival.handed_over(name)),
+                census.replicable.before(arrival.handed_over(name)),
                 arrival.copies_end.place(),
             );
         }
