@@ -62,6 +62,8 @@ pub fn finding_of_blocker(blocker: &crate::admin::Blocker, remote: &str) -> Find
 }
 
 #[cfg(feature = "pulsar")]
+pub use crate::admin::cutover::undo::{UndoReport, undo};
+#[cfg(feature = "pulsar")]
 pub use crate::admin::failover::{Failover, FailoverPartition, FailoverReport};
 #[cfg(feature = "pulsar")]
 pub use crate::manager::pulsar::check_with_refusals;

@@ -5,7 +5,7 @@
 
 mod cursors;
 #[cfg(feature = "pulsar")]
-mod cutover;
+pub(crate) mod cutover;
 #[cfg(feature = "pulsar")]
 #[allow(missing_docs, reason = "only `__private` exports it")]
 pub(crate) mod failover;

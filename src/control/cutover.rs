@@ -1,7 +1,7 @@
 //! Runs a cut-over for a client, and passes on its declaration of the stop.
 
 use georepl::Error;
-use georepl::admin::{Admin, Cutover, CutoverOptions};
+use georepl::admin::{Admin, CutoverOptions};
 use serde_json::Value;
 use tokio::sync::watch;
 
@@ -36,7 +36,7 @@ async fn cut_over(
     request: CutoverRequest,
     stopped: watch::Receiver<bool>,
     progress: &ProgressSender,
-) -> Result<Cutover, Error> {
+) -> Result<Value, Error> {
     let CutoverRequest {
         to,
         map,
@@ -49,6 +49,7 @@ async fn cut_over(
         terminate,
         policies,
         live,
+        undo,
     } = request;
     let unnamed =
         || Error::invalid("cutover needs the remote's cluster name; end its address with #NAME");
@@ -62,10 +63,15 @@ async fn cut_over(
     options.timeout = live.timeout;
     options.consumers_only = live.consumers_only;
     let remote = policies.apply(remote.subscriptions(subscriptions));
+    if undo {
+        return Box::pin(georepl::__private::undo(admin, &remote, &topics, &options))
+            .await
+            .map(report);
+    }
     let mut cutover = admin.cutover(&remote, &topics, &options);
     loop {
         match tokio::time::timeout(PROGRESS_INTERVAL, &mut cutover).await {
-            Ok(result) => return result,
+            Ok(result) => return result.map(report),
             Err(_) => drop(progress.send_replace(report(&*options.progress.borrow()))),
         }
     }

@@ -312,6 +312,9 @@ pub(crate) struct CutoverRequest {
     pub(crate) policies: PolicyFlags,
     #[serde(default)]
     pub(crate) live: LiveFlags,
+    /// A Pulsar source has no other owner process that could ignore this.
+    #[serde(default)]
+    pub(crate) undo: bool,
 }
 
 /// One row of `check`.

@@ -9,12 +9,16 @@ pub use super::checks::preflight::remote::{
 pub use super::client::admin::{Reading, Readings};
 pub use super::failover::batches::Applications;
 pub use super::failover::compaction::{Tables, Unshared};
+pub use super::failover::custody::Stage;
 pub use super::failover::moves::Doubt;
 pub use super::failover::records::Records;
 pub use super::failover::standby::Standby;
 pub use super::failover::sync::{CutoverSync, Purpose, Round};
+pub use super::failover::undo::{Objection, UndoPlan};
 pub use super::failover::workload::ReadTimes;
-use super::failover::{Clients, Compaction, Positions, Settlement, Subscriptions, TopicStart};
+use super::failover::{
+    Clients, Compaction, Positions, Settlement, Subscriptions, Synced, TopicStart,
+};
 pub use super::policies::waiting::Waiting;
 use super::policies::{Policies, PolicyFinding, Question, Resource, Rules, Settings};
 use super::source::{CursorError, Machine, TopicState};
@@ -62,6 +66,11 @@ pub async fn read_times(
     settlement: &Settlement,
 ) -> Result<ReadTimes, PulsarError> {
     settlement.workload.times(source, topic).await
+}
+
+/// Makes a stored result forget its move, and the remote's consumers up to this time.
+pub fn resume_sync(synced: &mut Synced, time_ms: u64) {
+    synced.resume(Some(time_ms));
 }
 
 /// As [`Policies::apply`], but it changes nothing if the resource `is_switched`.

@@ -12,6 +12,8 @@ mod mode;
 mod partition;
 mod report;
 mod step;
+#[allow(missing_docs, reason = "only `__private` exports it")]
+pub(crate) mod undo;
 mod verdict;
 
 use futures::FutureExt;

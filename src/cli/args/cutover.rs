@@ -17,7 +17,8 @@ Examples:
   georepl cutover --from \"$WEST\" --to \"$EAST\" --match 'shop/*' --wait --confirm
   georepl cutover --from \"$WEST\" --to \"$EAST\" --match 'shop/*' --wait --stop ./stop-applications --timeout 30m
   georepl cutover --from \"$WEST\" --to \"$EAST\" --match 'shop/*' --wait --confirm --consumers-only --subscription billing
-  georepl cutover --from \"$WEST\" --to \"$EAST\" --match 'shop/*' --terminate --yes --json";
+  georepl cutover --from \"$WEST\" --to \"$EAST\" --match 'shop/*' --terminate --yes --json
+  georepl cutover --from \"$WEST\" --to \"$EAST\" --match 'shop/*' --undo";
 
 #[derive(Args)]
 #[command(group = ArgGroup::new("selection").required(true))]
@@ -79,6 +80,10 @@ pub(crate) struct CutoverArgs {
     /// Confirm --terminate, which cannot be undone
     #[arg(long, requires = "terminate")]
     pub(crate) yes: bool,
+    /// Call a GO or a failover off, because the applications stay at the source. The sync resumes, and the released
+    /// policies wait again. It refuses if the remote has been used
+    #[arg(long, conflicts_with_all = ["wait", "confirm", "stop", "timeout", "rehearse", "terminate", "yes", "full"])]
+    pub(crate) undo: bool,
     /// Show each finding by itself
     #[arg(long, short)]
     pub(crate) verbose: bool,

@@ -10,7 +10,7 @@ use std::time::SystemTime;
 use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt, stream};
 use georepl_cursor::{Loss, Place, Position, Progress, StartAt};
-use georepl_replicator::pulsar::__private::Reading;
+use georepl_replicator::pulsar::__private::{Reading, resume_sync};
 use georepl_replicator::pulsar::failover::{Failover, Subscriptions, Synced};
 use georepl_replicator::pulsar::source::{
     AnchorState, CursorError, CursorOptions, GapKind, Ledgers, TopicState, gaps_found,
@@ -508,6 +508,32 @@ async fn anchor_of(
     }
     let TopicState { ledgers, mut anchors, .. } = source.inspect(topic).await?;
     Ok((ledgers, anchors.remove(remote).ok_or_else(|| never_replicated(topic, remote))?))
+}
+
+/// Makes an anchor forget a switch that was called off. Its replication restarts, and syncs at once.
+pub(crate) async fn forget_switch(
+    source: &Arc<PulsarSource>,
+    topic: &str,
+    remote: &str,
+    subscriptions: &[String],
+) -> Result<(), Error> {
+    let forget = |notes: &mut Notes| {
+        for (name, synced) in &mut notes.subscriptions {
+            if synced.has_moved || subscriptions.contains(name) {
+                resume_sync(synced, super::now_ms());
+            }
+        }
+    };
+    let Some(anchor) = source.inspect(topic).await?.anchors.remove(remote) else { return Ok(()) };
+    let mut notes = Notes::parse(&anchor.notes);
+    forget(&mut notes);
+    // An owner that must not be disconnected notices it within a minute.
+    if notes == Notes::parse(&anchor.notes) || evicted(&anchor) > 0 {
+        return Ok(());
+    }
+    let cursor = evict(source, topic, remote).await?;
+    Notes::update(&cursor, forget).await?;
+    Ok(cursor.close().await?)
 }
 
 /// The disconnected owner reopens the anchor after a delay, and then finds the change.

@@ -26,6 +26,15 @@ pub(super) enum Subject<'a> {
     Subscription(&'a str),
 }
 
+/// The moves that an undo calls off.
+#[derive(Clone, Copy)]
+pub enum Stage<'a> {
+    /// The producers, and the subscriptions that have moved with them.
+    Switch,
+    /// These subscriptions, if they have moved ahead of the producers.
+    Consumers(&'a (dyn Fn(&str) -> bool + Sync)),
+}
+
 /// How far one cluster's partition was used at a move.
 #[derive(Clone, Debug)]
 pub(super) struct Usages {
@@ -102,6 +111,34 @@ impl Custody {
         Self { forth: Some(next), back: self.back.clone() }.with_returns()
     }
 
+    /// The producers' move, if it is in force and belongs to the stage.
+    pub(super) fn switch_of(&self, stage: Stage<'_>) -> Option<Move> {
+        self.moved(Subject::Producers).filter(|_| matches!(stage, Stage::Switch))
+    }
+
+    pub(super) fn subscriptions_of(&self, stage: Stage<'_>) -> Vec<(&String, Move)> {
+        let belongs = |(name, it): &(&String, Move)| match stage {
+            Stage::Switch => !it.is_early,
+            Stage::Consumers(selects) => it.is_early && selects(name),
+        };
+        self.listed().filter(belongs).collect()
+    }
+
+    pub(super) fn after_undo(&self, stage: Stage<'_>) -> Self {
+        let mut after = self.clone();
+        let Some(record) = &mut after.forth else { return after };
+        record.switch.take_if(|_| self.switch_of(stage).is_some());
+        for (name, _) in self.subscriptions_of(stage) {
+            record.moves.remove(name);
+            record.subscriptions.insert(name.clone(), None);
+        }
+        if after.forth == self.forth {
+            return after;
+        }
+        after.forth.take_if(|it| it.moves.is_empty() && it.switch.is_none());
+        after.with_returns()
+    }
+
     /// Marks the moves in the source's record that are over.
     fn with_returns(mut self) -> Self {
         let reversed = self.reversed();
@@ -164,3 +201,6 @@ fn last(record: &Arrival, subject: Subject<'_>) -> Option<Move> {
         }),
     }
 }
+
+#[cfg(test)]
+mod tests;

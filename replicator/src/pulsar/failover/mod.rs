@@ -14,7 +14,7 @@ mod origin;
 pub(super) mod workload;
 
 mod advance;
-mod custody;
+pub(super) mod custody;
 
 mod report;
 
@@ -37,6 +37,7 @@ mod foreign;
 pub(super) mod moves;
 
 mod scans;
+pub(super) mod undo;
 
 mod last_sync;
 

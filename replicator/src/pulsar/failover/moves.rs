@@ -55,7 +55,7 @@ impl Doubt {
 
 impl Departure {
     /// `flow_ms` is when a consumer has last asked the source for messages.
-    fn of(positions: &Positions, name: &str, moved: Move, flow_ms: u64) -> Self {
+    pub(super) fn of(positions: &Positions, name: &str, moved: Move, flow_ms: u64) -> Self {
         let Move { is_early, usage, .. } = moved;
         let was_consumed = flow_ms > usage.flow_ms;
         let is_cleared =

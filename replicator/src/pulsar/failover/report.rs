@@ -150,13 +150,13 @@ impl Synced {
         }
         if self.has_stayed {
             return Some(
-                "a consumer has stayed at the source after the cut-over; cutover --rehearse shows whether it can move",
+                "a consumer has stayed at the source after the switch; stop it, or call the switch off with georepl cutover --undo",
             );
         }
         if self.may_have_stayed {
             return Some(
                 "the source has acknowledged entries since the cut-over, and an unload hides whether a consumer has \
-                 stayed; delete the subscription there unless it is used",
+                 stayed; if one has, run georepl cutover --undo, and otherwise delete the subscription there",
             );
         }
         self.is_growing.then_some(

@@ -19,9 +19,9 @@ use super::table::{
 use super::{Policies, PolicyFinding, PolicyOutcome, Resource, Rules, Settings};
 use crate::pulsar::PulsarError;
 
-const PROPAGATION: Backoff =
+pub(super) const PROPAGATION: Backoff =
     Backoff { first: Duration::from_millis(50), longest: Duration::from_millis(500) };
-const PROPAGATION_POLLS: usize = 5;
+pub(super) const PROPAGATION_POLLS: usize = 5;
 
 pub(crate) type Question<'a> = BoxFuture<'a, Result<bool, PulsarError>>;
 

@@ -1,15 +1,19 @@
 //! What a remote's resource has stored of the policies that wait for a switch.
 
-use tokio::time::Instant;
+use serde_json::Value;
+use tokio::time::{Instant, sleep};
 
+use super::apply::{PROPAGATION, PROPAGATION_POLLS};
 use super::plan::Claim;
 use super::read::State;
-use super::table::{HISTORY, digest};
+use super::table::{AUTO_UPDATE, HISTORY, digest, waits};
 use super::{Origin, Policies, Resource, Settings};
 use crate::pulsar::PulsarError;
 
 /// One resource and one source.
 pub struct Waiting {
+    policies: Policies,
+    resource: Resource,
     key: String,
     state: State,
 }
@@ -23,7 +27,12 @@ impl Waiting {
         since: Instant,
     ) -> Result<Self, PulsarError> {
         let state = policies.state(resource, false, Some(since)).await?.unwrap_or_default();
-        Ok(Self { key: origin.key(resource), state })
+        Ok(Self {
+            policies: policies.clone(),
+            resource: resource.clone(),
+            key: origin.key(resource),
+            state,
+        })
     }
 
     /// Whether any release has copied that source's policies.
@@ -34,6 +43,62 @@ impl Waiting {
     /// The values that wait, or that a switch has released. `None` for a namespace means that they are unknown.
     pub fn values(&self) -> Option<Settings> {
         self.state.provenance(&self.key).waiting
+    }
+
+    /// The settings that a switch has released, and that no operator has changed. Unless the namespace
+    /// `has_list` of them, these are all that can wait.
+    pub fn released(&self, has_list: bool) -> Vec<String> {
+        let record = self.state.provenance(&self.key);
+        let settings = self.state.with_defaults(|_, _| false);
+        let is_released = |(name, claim): &(String, Claim)| {
+            let is_listed = record
+                .waiting
+                .as_ref()
+                .and_then(|it| it.get(name))
+                .is_some_and(|it| waits(name, it));
+            match (claim, settings.get(name)) {
+                // An undo was interrupted after its write.
+                (_, None) => is_listed,
+                (Claim::Copied(it), Some(value)) => {
+                    *it == digest(value) && waits(name, value) && (is_listed || !has_list)
+                }
+                // A replication has seen the release before its record.
+                (Claim::Found(it), Some(value)) => *it == digest(value) && is_listed,
+                (Claim::Orphaned(_), _) => false,
+            }
+        };
+        self.state.claims(&record).into_iter().filter(is_released).map(|it| it.0).collect()
+    }
+
+    /// Removes [`released`](Self::released) settings, so that they wait again.
+    pub async fn take_back(&self, names: &[String]) -> Result<(), PulsarError> {
+        let Self { policies, resource, key, state } = self;
+        let mut removed = state.with_defaults(|_, _| false);
+        removed.retain(|name, _| names.contains(name));
+        for (name, value) in &removed {
+            // This one cannot be removed.
+            let harmless = (name == AUTO_UPDATE).then_some(&Value::Bool(true));
+            policies.write(resource, name, (Some(value), harmless)).await?;
+        }
+        // A sync that still saw a value would claim it, and then take its absence for an operator's wish.
+        for delay in PROPAGATION.delays().take(PROPAGATION_POLLS) {
+            let now = policies.state(resource, false, None).await?.unwrap_or_default();
+            if removed.iter().all(|(name, value)| now.settings.get(name) != Some(value)) {
+                let mut record = now.provenance(key);
+                record.claims.retain(|name, _| !names.contains(name));
+                // What stands for no value is georepl's too.
+                let left =
+                    removed.keys().filter_map(|name| Some((name.clone(), now.settings.get(name)?)));
+                record
+                    .claims
+                    .extend(left.map(|(name, value)| (name, Claim::Copied(digest(value)))));
+                return policies.store(resource, key, &record).await;
+            }
+            sleep(delay).await;
+        }
+        Err(PulsarError::Unfit(
+            "the remote has accepted their removal, but still shows them".into(),
+        ))
     }
 
     /// The source's settings, as far as the remote knows them.

@@ -1,4 +1,4 @@
-//! Performs the phases that the [`Machine`] chooses. All I/O of a cut-over is in this module.
+//! Performs the phases that the [`Machine`] chooses. All I/O of a switch is in this module.
 
 mod catch_up;
 mod comparison;
@@ -14,7 +14,7 @@ mod waiting;
 use futures::FutureExt;
 use tokio::time::{Instant, timeout};
 
-pub(super) use self::run::Run;
+pub(super) use self::run::{Run, clusters};
 use super::found::Found;
 use super::machine::Machine;
 use super::mode::Phase;

@@ -95,10 +95,7 @@ impl<'a> Run<'a> {
         options: &'a CutoverOptions,
         request: Request<'a>,
     ) -> Result<Self, Error> {
-        let client = remote.pulsar().filter(|it| it.has_admin());
-        let (source, client) = admin.source().pulsar().zip(client).ok_or_else(|| {
-            Error::invalid("cutover needs two Pulsar clusters, each with admin=URL in its address")
-        })?;
+        let (source, client) = clusters(admin, remote)?;
         Ok(Self {
             admin,
             source,
@@ -170,6 +167,16 @@ impl<'a> Run<'a> {
         let root = partition_of(topic).map_or(topic, |(root, _)| root);
         Ok(self.source.partitions(root).await?.unwrap_or(0))
     }
+}
+
+pub(crate) fn clusters<'a>(
+    admin: &'a Admin,
+    remote: &'a Remote,
+) -> Result<(&'a Arc<PulsarSource>, &'a Arc<PulsarRemote>), Error> {
+    let client = remote.pulsar().filter(|it| it.has_admin());
+    admin.source().pulsar().zip(client).ok_or_else(|| {
+        Error::invalid("cutover needs two Pulsar clusters, each with admin=URL in its address")
+    })
 }
 
 pub(super) fn recorded_flags(anchor: &AnchorState) -> Flags {

@@ -1,14 +1,16 @@
 //! The `cutover` command.
 
+mod blockers;
 mod stop;
+mod undo;
 mod waiting;
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
-use georepl::__private::{Finding, Remedy, counted, finding_of_blocker, group};
+use georepl::__private::{Finding, Remedy, counted, group};
 use georepl::Absent;
-use georepl::admin::{BlockerReason, Cutover, PartitionEvidence, PolicyOutcome};
+use georepl::admin::{Cutover, PartitionEvidence, PolicyOutcome};
 
 use self::stop::Stop;
 use super::connection::{Connection, with_connection};
@@ -20,8 +22,6 @@ use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
 use crate::control::protocol::{Command, CutoverRequest, LiveFlags, Run};
 use crate::control::{ATTACH_TIMEOUT, Exit, Failure};
-
-const LINES_PER_REASON: usize = 5;
 
 pub(super) async fn run(args: CutoverArgs, interrupt: Interrupt) -> Result<Health, Failure> {
     let CutoverArgs { from, to, topics, subscriptions, accept, forward, full, terminate, .. } =
@@ -49,6 +49,7 @@ pub(super) async fn run(args: CutoverArgs, interrupt: Interrupt) -> Result<Healt
         full,
         terminate,
         policies: args.policies.into(),
+        undo: args.undo,
         live: LiveFlags {
             rehearse: args.rehearse,
             wait: args.wait,
@@ -66,6 +67,12 @@ pub(super) async fn run(args: CutoverArgs, interrupt: Interrupt) -> Result<Healt
     let report =
         with_connection(&from, Absent::Refuse, ATTACH_TIMEOUT, command, interrupt, exchange)
             .await?;
+    if args.undo {
+        let view = View::new(Some(&from), args.verbose);
+        return show::print(&report, &args.output, |out, report| {
+            show::wrapped(out, |out| undo::write(out, report, &view))
+        });
+    }
     show::print(&report, &args.output, |out, report: &Cutover| {
         let partitions = report.partitions.iter().map(|it| &it.topic);
         let view = View::new(Some(&from), args.verbose).selected(&topics, &globs, partitions);
@@ -79,7 +86,7 @@ fn write(
     view: &View,
     moves_all: bool,
 ) -> io::Result<Health> {
-    blockers(out, report, &view.cut_at(LINES_PER_REASON))?;
+    blockers::write(out, &report.blockers, &report.to, view)?;
     warnings(out, report, view)?;
     counts(out, report)?;
     if report.go && !report.dry_run {
@@ -100,38 +107,6 @@ fn write(
         (false, _, false) => ("NO-GO", Health::Unhealthy),
     };
     writeln!(out, "{answer}").map(|()| health)
-}
-
-/// Those that stopping the applications cures come after the others.
-fn blockers(out: &mut dyn Write, report: &Cutover, view: &View) -> io::Result<()> {
-    use BlockerReason::{ConsumerConnected, OpenTransaction, ProducerConnected, SourceMoved};
-    let mut groups = BTreeMap::<_, Vec<_>>::new();
-    for it in &report.blockers {
-        let is_traffic = matches!(
-            it.reason,
-            ProducerConnected | ConsumerConnected | OpenTransaction | SourceMoved
-        );
-        // An outage also fails the policies.
-        let rank = (
-            is_traffic,
-            it.reason == BlockerReason::Policies,
-            BlockerReason::ALL.iter().position(|reason| *reason == it.reason),
-        );
-
-        groups
-            .entry((it.accepted, rank, it.reason.name(), &it.remedy))
-            .or_default()
-            .push(finding_of_blocker(it, &report.to));
-    }
-    for ((is_accepted, _, reason, remedy), findings) in groups {
-        let verb = if is_accepted { "accepted" } else { "blocked" };
-        writeln!(out, "{verb} ({reason})")?;
-        view.findings(out, "  ", &findings)?;
-        if !is_accepted {
-            writeln!(out, "  remedy: {remedy}")?;
-        }
-    }
-    Ok(())
 }
 
 fn warnings(out: &mut dyn Write, report: &Cutover, view: &View) -> io::Result<()> {
@@ -240,5 +215,9 @@ fn next_steps(
     for (number, step) in (1..).zip(steps) {
         writeln!(out, "  {number}. {step}")?;
     }
-    Ok(())
+    let stage = if report.consumers_only { " --consumers-only" } else { "" };
+    match partitions.iter().any(|it| it.terminated) {
+        true => Ok(()),
+        false => writeln!(out, "to stay on {from} instead, run cutover --undo{stage}"),
+    }
 }

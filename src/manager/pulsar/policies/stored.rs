@@ -11,6 +11,7 @@ use georepl_replicator::pulsar::policies::{
 use super::source::PolicySource;
 use super::{Pair, PolicySync, any_topic};
 use crate::error::Error;
+use crate::manager::Retries;
 use crate::manager::remote::Remote;
 
 const CONCURRENT_RESOURCES: usize = 16;
@@ -63,6 +64,41 @@ impl<'a> PolicySync<'a> {
         }
         for it in findings.iter_mut().filter(|it| it.outcome == PolicyOutcome::Waiting) {
             it.detail = "would be applied".into();
+        }
+        Ok(findings)
+    }
+
+    /// Makes the policies wait again that a switch has released for these partitions and namespaces.
+    pub(crate) async fn take_back(
+        &self,
+        partitions: &[String],
+        namespaces: &[String],
+    ) -> Result<Vec<PolicyFinding>, Error> {
+        let (mut findings, mut with_list) = (Vec::new(), BTreeSet::new());
+        // A namespace comes first, because its topics' values may protect them from it.
+        for pair in self.resources(partitions, namespaces)? {
+            let (stored, namespace) =
+                (Retries::run(|| self.stored(&pair)).await?, pair.0.namespace()?);
+            if stored.values().is_some() && matches!(pair.0, Resource::Namespace(_)) {
+                with_list.insert(namespace.clone());
+            }
+            let names = stored.released(with_list.contains(&namespace));
+            if self.writes && !names.is_empty() {
+                let taken = Retries::run(|| stored.take_back(&names)).await;
+                taken.map_err(|it| {
+                    it.context(&format!("cannot take back the policies of {}", pair.1.name()))
+                })?;
+                // One that keeps more than the remote's default does not wait.
+                self.copy(&pair, &Settings::new()).await?;
+            }
+            for name in names {
+                let mut finding = PolicyFinding::new(&pair.0, &name, PolicyOutcome::Waiting);
+                finding.detail =
+                    if self.writes { "waits again" } else { "would wait again" }.into();
+                let is_back =
+                    |it: &PolicyFinding| it.setting == name && it.outcome == PolicyOutcome::Copied;
+                findings.push(self.log.of(&pair).into_iter().find(is_back).unwrap_or(finding));
+            }
         }
         Ok(findings)
     }

@@ -1,0 +1,122 @@
+//! Runs every short sequence of commands in both directions, each with and without its second write.
+
+use super::*;
+use crate::pulsar::client::ledgers::ORIGIN;
+
+const SUBJECTS: [Subject<'_>; 3] =
+    [Subject::Producers, Subject::Subscription("first"), Subject::Subscription("last")];
+
+#[derive(Clone, Copy, Debug)]
+enum Command {
+    Go,
+    /// For the subscription `first`.
+    GoEarly,
+    Failover,
+    Undo,
+    UndoEarly,
+}
+
+fn usages(names: &[&str], time_ms: u64) -> Usages {
+    let usage = Usage::at(ORIGIN, time_ms);
+    Usages {
+        producers: usage,
+        subscriptions: names.iter().map(|it| (it.to_string(), usage)).collect(),
+    }
+}
+
+fn run(command: Command, before: &Custody, time_ms: u64) -> Custody {
+    let record = before.forth.clone().unwrap_or_else(|| Arrival::new("t", 0));
+    let (first, all) = (usages(&["first"], time_ms), usages(&["first", "last"], time_ms));
+    match command {
+        Command::Go => before.after_go(record, &all, &all, false),
+        Command::GoEarly => before.after_go(record, &first, &first, true),
+        Command::Failover => {
+            Custody { forth: Some(after_failover(record, &all)), ..before.clone() }
+        }
+        Command::Undo => before.after_undo(Stage::Switch),
+        Command::UndoEarly => before.after_undo(Stage::Consumers(&|_| true)),
+    }
+}
+
+/// Which of the subjects live at the remote after a command.
+fn expected(command: Command, before: &Custody) -> [bool; 3] {
+    let moves = SUBJECTS.map(|it| before.moved(it));
+    let [producers, first, last] = moves.map(|it| it.is_some());
+    let is_early = moves[1].is_some_and(|it| it.is_early);
+    let switch =
+        moves[0].filter(|it| it.is_failover() && it.number >= before.next_number(SUBJECTS[1]));
+    match command {
+        Command::Go | Command::Failover => [true; 3],
+        Command::GoEarly => [producers, true, last],
+        Command::Undo => [false, is_early, false],
+        Command::UndoEarly => [producers, (first && !is_early) || switch.is_some(), last],
+    }
+}
+
+fn explore(custody: &Custody, history: &mut Vec<String>) -> u64 {
+    use Command::*;
+    let mut histories = 1;
+    for (way, before) in [("forth", custody.clone()), ("back", custody.reversed())] {
+        for command in [Go, GoEarly, Failover, Undo, UndoEarly] {
+            history.push(format!("{command:?} {way}"));
+            let whole = run(command, &before, 1_000 * history.len() as u64);
+            let interrupted = Some(Custody { back: before.back.clone(), ..whole.clone() })
+                .filter(|it| it.back != whole.back);
+            for after in interrupted.into_iter().chain([whole]) {
+                assert_eq!(
+                    SUBJECTS.map(|it| after.moved(it).is_some()),
+                    expected(command, &before),
+                    "{history:?}"
+                );
+                let reversed = after.reversed();
+                let is_in_both = |it| after.moved(it).is_some() && reversed.moved(it).is_some();
+                assert!(!SUBJECTS.into_iter().any(is_in_both), "{history:?}");
+                if history.len() < 5 {
+                    histories += explore(if way == "forth" { &after } else { &reversed }, history);
+                }
+            }
+            history.pop();
+        }
+    }
+    histories
+}
+
+#[test]
+fn latest_command_decides_and_no_subscription_lives_in_both_clusters() {
+    assert!(explore(&Custody::default(), &mut Vec::new()) > 10_000);
+}
+
+#[test]
+fn failover_keeps_the_remotes_usage_until_a_move_back() {
+    let since =
+        |it: &Custody| SUBJECTS.map(|subject| it.moved(subject).unwrap().remote.unwrap().flow_ms);
+    let first = run(Command::Failover, &Custody::default(), 1_000);
+    assert_eq!(since(&run(Command::Failover, &first, 2_000)), [1_000; 3]);
+    assert!(first.moved(Subject::Subscription("unknown")).is_some());
+
+    let returned = run(Command::Go, &first.reversed(), 3_000).reversed();
+    assert!(returned.moved(Subject::Subscription("unknown")).is_none());
+    // This machine's clock is behind.
+    assert_eq!(since(&run(Command::Failover, &returned, 500)), [500; 3]);
+}
+
+/// Every later release must read it. Release 0.1.3 ends its sync by the `moves`.
+#[test]
+fn stored_failover_is_stable() {
+    let stored = r#"{"format":1,"topic":"t","created_ms":0,"end":"0:-1","subscriptions":{"first":null},"copies_end":"0:-1","moves":{"first":{"number":7,"is_early":false,"end":"0:-1","backlog":9223372036854775807,"flow_ms":7,"remote":{"end":"0:-1","backlog":0,"flow_ms":7}}},"switch":{"number":7,"is_early":false,"end":"0:-1","backlog":9223372036854775807,"flow_ms":7,"remote":{"end":"0:-1","backlog":0,"flow_ms":7}}}"#;
+    let record = after_failover(Arrival::new("t", 0), &usages(&["first"], 7));
+    assert_eq!(serde_json::from_str::<Arrival>(stored).unwrap(), record);
+    assert_eq!(serde_json::to_string(&record).unwrap(), stored);
+}
+
+#[test]
+fn go_of_release_0_1_3_has_moved_the_producers_and_can_be_undone() {
+    let file =
+        concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/fixtures/released/0.1.3/cutover.json");
+    let custody = Custody {
+        forth: serde_json::from_slice(&std::fs::read(file).unwrap()).unwrap(),
+        back: None,
+    };
+    assert!(custody.moved(Subject::Producers).is_some());
+    assert!(custody.after_undo(Stage::Switch).moved(Subject::Producers).is_none());
+}

@@ -1,0 +1,161 @@
+//! Finds out whether a partition's applications can stay at the source after a switch, and calls that off.
+
+use std::ops::ControlFlow;
+
+use georepl_cursor::Place;
+
+use super::arrival::Usage;
+use super::clients::Clients;
+use super::custody::Stage;
+use super::machine::Scanned;
+use super::moves::Departure;
+use super::origin::TopicStart;
+use super::records::Records;
+use super::subscriptions::Positions;
+use crate::message::Facts;
+use crate::pulsar::PulsarError;
+use crate::pulsar::client::admin::{InternalStats, TopicStats};
+use crate::pulsar::client::ledgers::Ledgers;
+
+/// What speaks against an undo. All but the last two are about the remote.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Objection {
+    /// It is connected.
+    Producer(String),
+    /// It is connected.
+    Consumer(String),
+    /// A producer has published since the switch.
+    Published,
+    /// A consumer has acknowledged entries since.
+    Consumed,
+    /// A consumer has got messages, and may have acknowledged a part of a batch.
+    Received,
+    /// A trim, an unload, a deletion or an earlier release's record hides what has happened since.
+    Hidden,
+    /// The source's backlog was cleared or deleted, and the sync would carry that.
+    Cleared,
+    /// The source takes no more messages.
+    Terminated,
+}
+
+/// The moves that an undo would call off.
+#[derive(Debug, Default)]
+pub struct UndoPlan {
+    /// False if there are none.
+    pub has_moves: bool,
+    /// Their subscriptions.
+    pub subscriptions: Vec<String>,
+    /// Those of another stage.
+    pub others: Vec<String>,
+    /// Each with its subscription.
+    pub objections: Vec<(Option<String>, Objection)>,
+}
+
+impl Records {
+    /// It changes nothing. The `positions` are the source's, with its clients.
+    pub async fn plan_undo(
+        &self,
+        stage: Stage<'_>,
+        positions: &Positions,
+    ) -> Result<UndoPlan, PulsarError> {
+        let custody = self.read().await?;
+        let (switch, moves) = (custody.switch_of(stage), custody.subscriptions_of(stage));
+        let subscriptions = Vec::from_iter(moves.iter().map(|it| it.0.clone()));
+        let mut plan = UndoPlan {
+            has_moves: switch.is_some() || !moves.is_empty(),
+            others: custody
+                .listed()
+                .map(|it| it.0.clone())
+                .filter(|it| !subscriptions.contains(it))
+                .collect(),
+            subscriptions,
+            objections: Vec::new(),
+        };
+        if !plan.has_moves {
+            return Ok(plan);
+        }
+        let (stats, internals) = (self.remote.stats().await?, self.remote.internal_stats().await?);
+        let Clients { producers, consumers, .. } = Clients::of(&stats, 0);
+        if let Some(switch) = switch {
+            let published = match switch.remote {
+                Some(then) => self.find_published(then.end.place(), &internals.ledgers).await?,
+                None => Some(Objection::Hidden),
+            };
+            let terminated =
+                self.source.internal_stats().await?.is_terminated.then_some(Objection::Terminated);
+            let found =
+                producers.into_iter().map(Objection::Producer).chain(published).chain(terminated);
+            plan.objections.extend(found.map(|it| (None, it)));
+        }
+        for (name, moved) in moves {
+            let connected = consumers
+                .iter()
+                .filter(|it| it.0 == *name)
+                .map(|it| Objection::Consumer(it.1.clone()));
+            let consumed = find_consumed(name, moved.remote, &stats, &internals);
+            let departure = Departure::of(
+                positions,
+                name,
+                moved,
+                positions.flows.get(name).copied().unwrap_or(0),
+            );
+            let is_cleared = !positions.acked.contains_key(name)
+                || (departure.is_cleared && !departure.was_consumed);
+            let cleared = (is_cleared && !moved.is_failover()).then_some(Objection::Cleared);
+            plan.objections.extend(
+                connected.chain(consumed).chain(cleared).map(|it| (Some(name.clone()), it)),
+            );
+        }
+        Ok(plan)
+    }
+
+    /// Returns whether the record had a move of this stage.
+    pub async fn undo(&self, stage: Stage<'_>) -> Result<bool, PulsarError> {
+        let before = self.read().await?;
+        let after = before.after_undo(stage);
+        self.store(&before, &after).await.map(|()| after.forth != before.forth)
+    }
+
+    async fn find_published(
+        &self,
+        since: Place,
+        ledgers: &Ledgers,
+    ) -> Result<Option<Objection>, PulsarError> {
+        let (mut is_found, mut scanned) = (false, since.max(ledgers.start()));
+        let span = (scanned, ledgers.end());
+        let visit = |entry: Scanned, facts: &Facts<'_>| {
+            (is_found, scanned) = (facts.replicated_from().is_none(), Place::after(entry.at));
+            if is_found { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        };
+        if ledgers.next(since).is_some() {
+            Box::pin(self.remote.scan(span, ("", TopicStart::default()), visit)).await?;
+        }
+        if is_found {
+            return Ok(Some(Objection::Published));
+        }
+        let is_hidden = !ledgers.retains(since)
+            || self.remote.hidden(ledgers, (scanned, span.1)).await?.is_some();
+        Ok(is_hidden.then_some(Objection::Hidden))
+    }
+}
+
+fn find_consumed(
+    name: &str,
+    then: Option<Usage>,
+    stats: &TopicStats,
+    internals: &InternalStats,
+) -> Option<Objection> {
+    let (Some(then), Some(now), Some(cursor)) =
+        (then, stats.subscriptions.get(name), internals.cursors.get(name))
+    else {
+        return Some(Objection::Hidden);
+    };
+    let (ledgers, end) = (&internals.ledgers, then.end.place());
+    let has_acked = cursor.acked.backlog_as_of(ledgers, end) < then.backlog;
+    if now.delivered > 0 && now.flow_ms > then.flow_ms {
+        return Some(if has_acked { Objection::Consumed } else { Objection::Received });
+    }
+    // Then only a TTL or a sync that was in flight has acknowledged. An unload opens a new ledger.
+    let is_undelivered = now.delivered == 0 && ledgers.end().ledger == end.ledger;
+    ((has_acked || !ledgers.retains(end)) && !is_undelivered).then_some(Objection::Hidden)
+}
