@@ -108,6 +108,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "A backlog of {{ $labels.instance }} has filled half of a quota that blocks the source's producers. Run georepl status."
+      - alert: GeoreplSourceUsedAfterSwitch
+        expr: max_over_time(georepl_source_used_after_switch[2m]) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Applications use the source of {{ $labels.instance }} after a cut-over or a failover. Run georepl status."
       - alert: GeoreplSourceFiltered
         expr: |
           increase(georepl_source_filtered_total[1h]) > 0

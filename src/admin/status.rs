@@ -332,6 +332,7 @@ impl Admin {
             Vec::from_iter(record.warning.map(|it| Finding::new("topic", it).topic(&*topic)));
         let mut cursors = Vec::from_iter(record.cursors.into_iter().map(CursorStatus::of));
         for (remote, stored, found) in replications {
+            warnings.extend(stored.warning.clone().map(|it| it.topic(&*topic).remote(&*remote)));
             let reason = (found.state == State::Blocked).then_some(found.detail);
             // It has no cursor to show.
             if stored.lacks_position && stored.cursor.mark_delete.is_none() {

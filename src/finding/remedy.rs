@@ -29,6 +29,9 @@ pub enum Remedy {
         to: Option<String>,
         options: Vec<String>,
     },
+    Undo {
+        options: Vec<String>,
+    },
     Clear,
     Remove,
     /// A newer process has sent it.
@@ -111,6 +114,10 @@ impl Target<'_> {
             Remedy::Replicate { to: None, .. } => {
                 format!("to replicate to the address in ${}", self.variable())
             }
+            Remedy::Undo { .. } => format!(
+                "only if the applications stay at the source, with {remote}'s address in ${}",
+                self.variable()
+            ),
             Remedy::Clear => "only if you want to skip the backlog".into(),
             Remedy::Remove => {
                 format!(
@@ -141,7 +148,10 @@ impl Target<'_> {
             Remedy::AcceptGap => for_each(&["skip"], &["--gap", "--yes"]),
             Remedy::Resume => for_all(&["resume", "--remote", remote], &[]),
             Remedy::Replicate { to, options } => {
-                Some(vec![self.replicate(to.as_deref(), options)?])
+                Some(vec![self.to_remote("replicate", "--all", to.as_deref(), options)?])
+            }
+            Remedy::Undo { options } => {
+                Some(vec![self.to_remote("cutover --undo", "--match=*", None, options)?])
             }
             Remedy::Clear => for_each(&["clear"], &["--yes"]),
             Remedy::Remove => for_all(&["remote", "remove", remote], &["--yes"]),
@@ -165,16 +175,23 @@ impl Target<'_> {
         }
     }
 
-    fn replicate(&self, to: Option<&str>, options: &[String]) -> Option<String> {
+    /// `all` is the option with which the command selects every topic.
+    fn to_remote(
+        &self,
+        verb: &str,
+        all: &str,
+        to: Option<&str>,
+        options: &[String],
+    ) -> Option<String> {
         let mut topics = self.selector(None)?;
         if topics.is_empty() {
-            topics.push("--all".into());
+            topics.push(all.into());
         }
         let from = self.scope.source.as_ref().map(|it| format!(" --from {}", quote(it)));
         // The shell refuses the command while the variable is not set.
         let to = to.map_or_else(|| format!("\"${{{}:?}}\"", self.variable()), quote);
         let rest = Vec::from_iter(topics.iter().chain(options).map(|it| quote(it))).join(" ");
-        Some(format!("georepl replicate{} --to {to} {rest}", from.unwrap_or_default()))
+        Some(format!("georepl {verb}{} --to {to} {rest}", from.unwrap_or_default()))
     }
 
     /// It changes nothing, so it may select more topics. Only a superuser can list all of a Pulsar cluster.

@@ -97,6 +97,8 @@ pub(super) struct PulsarState {
     pub(super) evicted: Option<Box<Evicted>>,
     /// A subscription that is ahead at the remote.
     pub(super) warning: Option<String>,
+    /// What uses the source after a switch.
+    pub(super) activity: Option<&'static str>,
     pub(super) repeats: Vec<String>,
     /// When it found that the remote keeps a backlog only for some time.
     pub(super) expiry_checked: Option<std::time::Instant>,
@@ -456,7 +458,8 @@ impl Replication {
 
     pub(super) fn warnings(&self) -> Vec<String> {
         let Last { pulsar, accepted_gap, .. } = &self.0.state.borrow().last;
-        pulsar.warning.iter().chain(accepted_gap).cloned().collect()
+        let others = pulsar.warning.iter().chain(accepted_gap).cloned();
+        pulsar.activity.map(Into::into).into_iter().chain(others).collect()
     }
 
     /// What a replication that has succeeded has left out by design.

@@ -84,8 +84,8 @@ impl RunOptions {
         progress.others.extend(names.map(|name| (name, 1)));
     }
 
-    /// The options of `replicate` that repeat them. The topics of a renamed namespace get the same ones.
-    pub(crate) fn arguments(&self, topic: &str) -> Vec<String> {
+    /// The option `--map`, if it is needed. The topics of a renamed namespace get the same one.
+    pub(crate) fn mapping(&self, topic: &str) -> Vec<String> {
         let mut words = Vec::new();
         if let Some(there) = self.topic.as_deref().filter(|there| *there != topic) {
             let without_common =
@@ -98,6 +98,12 @@ impl RunOptions {
                 .unwrap_or([topic, there]);
             words.extend(["--map".to_owned(), format!("{from}={to}")]);
         }
+        words
+    }
+
+    /// The options of `replicate` that repeat them.
+    pub(crate) fn arguments(&self, topic: &str) -> Vec<String> {
+        let mut words = self.mapping(topic);
         for glob in &self.subscriptions {
             match glob.as_str() {
                 "*" => words.push("--subscriptions".to_owned()),

@@ -7,6 +7,7 @@ pub use super::checks::preflight::remote::{
     check_copied_retention, check_limits, keeps_subscribed,
 };
 pub use super::client::admin::{Reading, Readings};
+pub use super::failover::activity::Activity;
 pub use super::failover::batches::Applications;
 pub use super::failover::compaction::{Tables, Unshared};
 pub use super::failover::custody::Stage;

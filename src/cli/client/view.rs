@@ -132,7 +132,8 @@ mod tests {
             Remedy::Replicate { to: None, .. } => {
                 Remedy::Replicate { to: Some("/my data/east".into()), options }
             }
-            Remedy::Replicate { .. } => Remedy::Clear,
+            Remedy::Replicate { .. } => Remedy::Undo { options },
+            Remedy::Undo { .. } => Remedy::Clear,
             Remedy::Clear => Remedy::Remove,
             Remedy::Remove => Remedy::Unknown {},
             Remedy::Unknown {} => return None,
@@ -159,7 +160,8 @@ mod tests {
                     group(&findings)[0].steps(&view.scope, view.names_max).remove(0).commands;
                 assert!(!commands.is_empty(), "{finding:?}");
                 for command in commands {
-                    let words = shlex::split(&command.replace("${EAST:?}", "./east")).unwrap();
+                    let words =
+                        shlex::split(&command.replace("${EAST:?}", "pulsar://east")).unwrap();
                     assert!(words.iter().any(|word| word == SOURCE), "{command}");
                     let parsed = crate::cli::args::command().try_get_matches_from(words);
                     assert!(parsed.is_ok(), "{command}: {parsed:?}");

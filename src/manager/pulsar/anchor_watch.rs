@@ -7,6 +7,7 @@ use georepl_replicator::pulsar::{PulsarCursor, PulsarSource};
 use georepl_replicator::source::LogSource;
 use tokio::time::{sleep, timeout};
 
+use super::alarm::Alarm;
 use crate::manager::Cause;
 use crate::manager::job::Job;
 use crate::manager::replication::Evicted;
@@ -75,7 +76,7 @@ impl AnchorWatch<'_> {
             match Box::pin(source.quota_warning(topic, cursor.place())).await {
                 Ok(Some(warning)) if alarm.is_none() => {
                     tracing::warn!(target: NOTICES, topic, remote, "{warning}");
-                    alarm = Some(QuotaAlarm::raise());
+                    alarm = Some(Alarm::raise("georepl_source_anchors_near_quota"));
                 }
                 Ok(None) => alarm = None,
                 // The cursor reports a source that does not respond.
@@ -136,22 +137,5 @@ impl AnchorWatch<'_> {
                 job.log_notice(&cause);
             }
         }
-    }
-}
-
-/// Counts one anchor in the gauge for as long as it exists.
-struct QuotaAlarm(metrics::Gauge);
-
-impl QuotaAlarm {
-    fn raise() -> Self {
-        let gauge = metrics::gauge!("georepl_source_anchors_near_quota");
-        gauge.increment(1);
-        Self(gauge)
-    }
-}
-
-impl Drop for QuotaAlarm {
-    fn drop(&mut self) {
-        self.0.decrement(1);
     }
 }

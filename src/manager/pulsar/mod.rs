@@ -2,6 +2,7 @@
 //!
 //! `without_pulsar.rs` lists what the rest of the manager calls.
 
+mod alarm;
 mod anchor_watch;
 mod attempt;
 mod backup;

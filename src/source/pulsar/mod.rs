@@ -120,12 +120,17 @@ impl TopicSource for ClusterSource {
             let has_lost_all = progress.loss.is_some_and(|it| it.left.is_none())
                 && notes.is_stalled_by("remote-not-writable");
             let refill = has_lost_all.then(|| Remedy::Seek { to: "earliest".into() });
+            let options = super::RunOptions::of(&progress);
+            let undo = Remedy::Undo { options: options.mapping(topic) };
             let mut record = ReplicationRecord {
+                warning: notes
+                    .describe_activity()
+                    .map(|it| Finding::new("after-switch", it).remedy(undo)),
                 cursor: CursorRecord { name, mark_delete, backlog, error: None },
                 lacks_position: !is_recorded,
                 has_unreported: !notes.operations.is_empty() || notes.skipped > 0,
                 is_backed_up: notes.is_backed_up,
-                options: super::RunOptions::of(&progress),
+                options,
                 paused_for: notes.paused_for(),
                 stop: notes.stall(),
                 shard: notes.shard.clone(),
@@ -518,6 +523,7 @@ pub(crate) async fn forget_switch(
     subscriptions: &[String],
 ) -> Result<(), Error> {
     let forget = |notes: &mut Notes| {
+        notes.after_switch = <_>::default();
         for (name, synced) in &mut notes.subscriptions {
             if synced.has_moved || subscriptions.contains(name) {
                 resume_sync(synced, super::now_ms());

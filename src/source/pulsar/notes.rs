@@ -1,10 +1,11 @@
-//! What replications and operators record with an anchor. `docs/reference/stored-formats.md` has the encoding.
+//! What replications and operators record with an anchor. `docs/reference/pulsar-records.md` has the encoding.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
 use georepl_cursor::{Place, Position};
+use georepl_replicator::pulsar::__private::Activity;
 use georepl_replicator::pulsar::PulsarCursor;
 use georepl_replicator::pulsar::failover::{FirstSync, Synced, TopicStart};
 use georepl_replicator::pulsar::source::{
@@ -68,6 +69,8 @@ pub(crate) struct Notes {
     pub(crate) subscriptions: BTreeMap<String, Synced>,
     /// The last results of the subscriptions that the latest sync has not selected.
     pub(crate) unselected: BTreeMap<String, Synced>,
+    /// What a replication has last seen at the source after a switch.
+    pub(crate) after_switch: Activity,
     /// The notes of a later release, and those that do not parse. They stay as they are stored.
     unknown: BTreeMap<String, String>,
 }
@@ -107,6 +110,7 @@ impl Notes {
             ("first-sync", &mut self.first_sync),
             ("subscriptions", &mut self.subscriptions),
             ("unselected", &mut self.unselected),
+            ("after-switch", &mut self.after_switch),
         ]
     }
 
@@ -157,6 +161,7 @@ impl Notes {
             first_sync,
             subscriptions,
             unselected,
+            after_switch,
             ..
         } = self.clone();
         let results = Self {
@@ -167,6 +172,7 @@ impl Notes {
             first_sync,
             subscriptions,
             unselected,
+            after_switch,
             ..Self::default()
         };
         *self == results
@@ -193,6 +199,19 @@ impl Notes {
     /// Whether the backlog has restored entries for which the remote has not been searched.
     pub(crate) const fn has_restored(&self) -> bool {
         matches!(self.restore, RestoreWatch::Found(_))
+    }
+
+    pub(crate) const fn describe_activity(&self) -> Option<&'static str> {
+        match self.after_switch {
+            Activity { has_client: true, .. } => Some(
+                "an application uses the source after the switch; stop it, or call the switch off with georepl cutover --undo",
+            ),
+            Activity { published_after: 1.., .. } => Some(
+                "the source has got messages since the switch, and only a running replication copies them; move their \
+                 producer, or call the switch off with georepl cutover --undo",
+            ),
+            _ => None,
+        }
     }
 
     /// One that needs an operator comes before a transient one.
@@ -340,6 +359,7 @@ impl Note for Option<Range<Place>> {
 trait Json: Serialize + DeserializeOwned + Default + PartialEq {}
 
 impl Json for u64 {}
+impl Json for Activity {}
 impl Json for Option<TopicStart> {}
 impl Json for Option<FirstSync> {}
 impl Json for BTreeMap<String, Synced> {}

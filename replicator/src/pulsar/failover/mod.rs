@@ -32,6 +32,7 @@ pub(super) mod batches;
 pub(super) mod compaction;
 mod subscriptions;
 
+pub(super) mod activity;
 mod audit;
 mod foreign;
 pub(super) mod moves;

@@ -1,5 +1,6 @@
 //! From Pulsar to Pulsar.
 
+mod activity;
 mod handover;
 mod mirror;
 mod preconditions;
@@ -16,6 +17,7 @@ use georepl_replicator::pulsar::{PulsarCursor, PulsarRemote, PulsarSource, parti
 use georepl_replicator::source::LogSource;
 use georepl_replicator::verify::Unsearched;
 
+use self::activity::ActivityWatch;
 pub(crate) use self::handover::{Handover, HandoverPlan};
 use self::mirror::Mirror;
 pub(crate) use self::preconditions::Pair;
@@ -121,7 +123,13 @@ impl PulsarTransfer for Migration<'_> {
             defer_problem(job, prepared.await)?;
         }
         mirror.announce_pause(cursor).await?;
-        Ok(Box::new(Running { job, client, metadata, mirror }))
+        Ok(Box::new(Running {
+            job,
+            client,
+            metadata,
+            mirror,
+            activity: ActivityWatch { job, source, client },
+        }))
     }
 }
 
@@ -184,6 +192,7 @@ struct Running<'a> {
     client: &'a PulsarRemote,
     metadata: Metadata<'a>,
     mirror: Mirror<'a>,
+    activity: ActivityWatch<'a>,
 }
 
 #[async_trait]
@@ -192,6 +201,7 @@ impl Following for Running<'_> {
         loop {
             tokio::select! {
                 never = self.metadata.follow(cursor) => return never,
+                never = self.activity.follow(cursor) => return never,
                 () = self.mirror.paused(cursor) => {}
             }
             if let Some(follower) = &mut self.metadata.follower {
@@ -209,6 +219,9 @@ impl Following for Running<'_> {
         let mut retries = Retries::default();
         while let Err(error) = self.last_sync(cursor).await {
             retries.wait_or_fail(error).await?;
+        }
+        if let Some(warning) = self.activity.check(cursor).await {
+            self.job.replication.add_notice(warning);
         }
         self.metadata.finish(cursor).await
     }

@@ -1,0 +1,70 @@
+//! Finds the applications that use the source after a switch.
+
+use std::ops::ControlFlow;
+
+use georepl_cursor::{Place, Position};
+use serde::{Deserialize, Serialize};
+
+use super::clients::Clients;
+use super::custody::Subject;
+use super::machine::Scanned;
+use super::origin::TopicStart;
+use super::records::Records;
+use crate::message::Facts;
+use crate::pulsar::PulsarError;
+
+/// What a source's partition does although its producers have moved.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Activity {
+    /// The number of the switch after which it has got messages, or 0.
+    pub published_after: u64,
+    /// A producer is connected, or a consumer of a subscription that has moved.
+    pub has_client: bool,
+}
+
+impl Records {
+    /// `sent` is the last entry that was replicated. The source may have trimmed it since the `earlier` call.
+    pub async fn activity(
+        &self,
+        sent: Option<Position>,
+        earlier: Activity,
+    ) -> Result<Activity, PulsarError> {
+        let custody = self.read().await?;
+        let Some(switch) = custody.moved(Subject::Producers) else {
+            return Ok(Activity::default());
+        };
+        let is_late = match sent {
+            None => false,
+            Some(entry) if !switch.is_failover() => {
+                Place::before(entry) >= switch.usage.end.place()
+            }
+            // The stranded messages are older than the failover.
+            Some(entry) => {
+                earlier.published_after == switch.number
+                    || self.publish_time(entry).await? > Some(switch.usage.flow_ms)
+            }
+        };
+        let Clients { producers, consumers, subscriptions, .. } =
+            Clients::of(&self.source.stats().await?, 0);
+        let has_moved = |name: &String| {
+            subscriptions.contains(name) && custody.moved(Subject::Subscription(name)).is_some()
+        };
+        Ok(Activity {
+            published_after: if is_late { switch.number } else { 0 },
+            has_client: !producers.is_empty() || consumers.iter().any(|it| has_moved(&it.0)),
+        })
+    }
+
+    /// `None` if the source has trimmed the entry.
+    async fn publish_time(&self, entry: Position) -> Result<Option<u64>, PulsarError> {
+        let mut time = None;
+        let visit = |found: Scanned, _: &Facts<'_>| {
+            time = Some(found.publish_time_ms);
+            ControlFlow::Continue(())
+        };
+        let span = (Place::before(entry), Place::after(entry));
+        Box::pin(self.source.scan(span, ("", TopicStart::default()), visit)).await?;
+        Ok(time)
+    }
+}

@@ -1,0 +1,69 @@
+//! Reports the applications that use the source after a switch, also without a subscription sync.
+
+use std::convert::Infallible;
+
+use georepl_replicator::pulsar::__private::Records;
+use georepl_replicator::pulsar::{PulsarCursor, PulsarRemote, PulsarSource};
+use georepl_replicator::source::LogSource;
+use tokio::time::sleep;
+
+use crate::error::Error;
+use crate::manager::job::Job;
+use crate::manager::pulsar::alarm::Alarm;
+use crate::source::pulsar::Notes;
+
+/// Every so many polls the remote is asked although no entry was sent.
+const POLLS_PER_CHECK: u32 = 6;
+
+#[derive(Clone, Copy)]
+pub(super) struct ActivityWatch<'a> {
+    pub(super) job: &'a Job,
+    pub(super) source: &'a PulsarSource,
+    pub(super) client: &'a PulsarRemote,
+}
+
+impl ActivityWatch<'_> {
+    /// Cancel-safe.
+    pub(super) async fn follow(self, cursor: &PulsarCursor) -> Infallible {
+        let (mut alarm, mut checked, mut polls) = (None, None, 0);
+        loop {
+            sleep(self.source.survey_interval()).await;
+            polls = (polls + 1) % POLLS_PER_CHECK;
+            let sent = Some(cursor.progress().last_published);
+            if sent == checked && polls > 0 && alarm.is_none() {
+                continue;
+            }
+            checked = sent;
+            let warning = self.check(cursor).await;
+            match (warning, &alarm) {
+                (Some(warning), None) => {
+                    let line = self.job.quota.log_limit.admit(self.job.topic(), warning.into());
+                    line.inspect(|it| self.job.log_notice(it));
+                    alarm = Some(Alarm::raise("georepl_source_used_after_switch"));
+                }
+                (None, _) => alarm = None,
+                (Some(_), Some(_)) => {}
+            }
+            self.job.replication.update_pulsar(|it| it.activity = warning);
+        }
+    }
+
+    /// After a failure, the last finding stays. A replication of entries alone does not need the remote's admin API.
+    pub(super) async fn check(self, cursor: &PulsarCursor) -> Option<&'static str> {
+        if self.client.has_admin()
+            && let Err(error) = Box::pin(self.update(cursor)).await
+        {
+            tracing::debug!(topic = self.job.topic(), "cannot look for a switch: {error}");
+        }
+        Notes::of(cursor).await.describe_activity()
+    }
+
+    async fn update(self, cursor: &PulsarCursor) -> Result<(), Error> {
+        let (topic, remote) = self.job.link();
+        let records =
+            Records::new(self.source, topic, self.client, &self.job.remote_topic(), remote);
+        let sent = cursor.progress().last_published.map(|it| it.position);
+        let activity = records.activity(sent, Notes::of(cursor).await.after_switch).await?;
+        Ok(Notes::update(cursor, |notes| notes.after_switch = activity).await?)
+    }
+}
