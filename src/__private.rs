@@ -2,7 +2,8 @@
 //!
 //! A report from an older process has only text, which then becomes the finding's detail.
 
-use crate::admin::{CursorStatus, ReplicationStatus, Status};
+use crate::admin::{Admin, CursorStatus, Mode, RemoteChange, ReplicationStatus, Status};
+use crate::error::Error;
 pub use crate::finding::{
     Cause, Finding, Group, Remedy, Scope, Selection, Step, Subject, counted, group, quote, root,
     split,
@@ -18,6 +19,15 @@ pub fn scope(manager: &Manager) -> Scope {
 /// A region stores the address, and suggests it in a `replicate` command.
 pub fn with_address(remote: Remote, address: String) -> Remote {
     remote.with_address(address)
+}
+
+pub async fn remove_drained(
+    admin: &Admin,
+    remote: &str,
+    topics: &[String],
+    mode: Mode,
+) -> Result<RemoteChange, Error> {
+    admin.remove_drained(remote, topics, mode).await
 }
 
 pub fn finding_of_why(status: &ReplicationStatus) -> Finding {

@@ -264,6 +264,39 @@ impl Admin {
         self.remove_remote_boxed(remote, topics, mode).await
     }
 
+    /// As [`remove_remote`](Self::remove_remote), if that gives no message up.
+    pub(crate) async fn remove_drained(
+        &self,
+        remote: &str,
+        topics: &[String],
+        mode: Mode,
+    ) -> Result<RemoteChange, Error> {
+        let (plan, _) = self.plan_change(remote, topics).await?;
+        if let Some((topic, cause)) = plan.failed.first_key_value() {
+            return Err(Error::other(format!(
+                "nothing was removed, because {topic} cannot be checked: {cause}"
+            )));
+        }
+        let find = |topic: String| {
+            Box::pin(async move { self.source().find_undelivered(&topic, remote).await })
+        };
+        let mut undelivered = Vec::new();
+        for (topic, found) in plan.changed.iter().zip(self.for_topics(&plan.changed, find).await?) {
+            undelivered.extend(found?.map(|cause| format!("{topic}: {cause}")));
+        }
+        if let Some(first) = undelivered.first() {
+            let count = counted(undelivered.len(), "topic");
+            return Err(Error::new(
+                ErrorKind::Busy,
+                format!("nothing was removed, because {count} would lose messages; {first}"),
+            ));
+        }
+        let mode = if mode.applies() { Mode::Force } else { mode };
+        let removed = self.remove_remote(remote, topics, mode).await?;
+        // The backlog that was checked has nothing for this remote.
+        Ok(RemoteChange { backlog: removed.backlog.saturating_sub(plan.backlog), ..removed })
+    }
+
     fn remove_remote_boxed<'a>(
         &'a self,
         remote: &'a str,

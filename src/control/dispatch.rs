@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use georepl::__private::counted;
+use georepl::__private::{counted, remove_drained};
 use georepl::admin::{Admin, BookieState, Quorums};
 use georepl::manager::SubscriptionStore;
 use georepl::replicator::Source;
@@ -197,8 +197,11 @@ async fn execute(
             report(Quorums::from(owner.region()?.quorums()))
         }
         Command::Remotes => cancellable(inbox, outbox, &progress, admin.remotes()).await?,
-        Command::RemoveRemote { remote, topics, run, consent } => {
-            let remove = admin.remove_remote(&remote, &topics, run.mode(consent)).boxed();
+        Command::RemoveRemote { remote, topics, run, consent, if_drained } => {
+            let remove = match if_drained {
+                true => remove_drained(admin, &remote, &topics, run.mode(consent)).boxed(),
+                false => admin.remove_remote(&remote, &topics, run.mode(consent)).boxed(),
+            };
             report(with_progress(outbox, progress.subscribe(), Value::clone, remove).await?)
         }
         Command::Resend { remote, topics, run, consent } => {

@@ -172,6 +172,9 @@ pub(crate) enum Command {
         topics: Vec<String>,
         run: Run,
         consent: Consent,
+        /// An older owner ignores it, and refuses the command for its missing consent.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        if_drained: bool,
     },
     Resend {
         remote: String,

@@ -34,6 +34,7 @@ pub enum Remedy {
     },
     Clear,
     Remove,
+    RemoveIfDrained,
     /// A newer process has sent it.
     #[serde(untagged)]
     Unknown {},
@@ -124,6 +125,7 @@ impl Target<'_> {
                     "only if you want to delete the cursor for {remote} and give up its backlog"
                 )
             }
+            Remedy::RemoveIfDrained => format!("to delete the cursor for {remote}"),
             Remedy::Unknown {} => "for a remedy that only the owner's newer release knows".into(),
         }
     }
@@ -155,6 +157,7 @@ impl Target<'_> {
             }
             Remedy::Clear => for_each(&["clear"], &["--yes"]),
             Remedy::Remove => for_all(&["remote", "remove", remote], &["--yes"]),
+            Remedy::RemoveIfDrained => for_all(&["remote", "remove", remote], &["--if-drained"]),
             Remedy::Unknown {} => Some(vec![self.why(&["--json"])]),
         }
     }

@@ -150,6 +150,18 @@ pub(crate) trait TopicSource: Send + Sync {
         is_running: bool,
     ) -> Result<bool, Error>;
 
+    /// What the remote would never get if its cursor were deleted now, with the remedy.
+    async fn find_undelivered(&self, topic: &str, remote: &str) -> Result<Option<String>, Error> {
+        let record = self.inspect(topic, Depth::Replications).await?.replications.remove(remote);
+        let is_drained = record.is_some_and(|it| {
+            it.cursor.backlog.is_some()
+                && it.undelivered() == 0
+                && it.loss.is_none()
+                && !it.is_unchecked
+        });
+        Ok((!is_drained).then(|| format!("{remote} may lack messages; see georepl why")))
+    }
+
     /// Deletes the remote's cursor and its records.
     async fn remove(&self, link: Link<'_>) -> Result<(), Error>;
 

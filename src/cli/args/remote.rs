@@ -22,7 +22,7 @@ pub(crate) enum RemoteCommand {
 Examples:
   georepl remote remove --region data/west eats --dry-run
   georepl remote remove --region data/west eats --yes
-  georepl remote remove --region data/west east orders payments --yes")]
+  georepl remote remove --region data/west east orders payments --if-drained")]
     Remove {
         #[command(flatten)]
         at: RegionArg,
@@ -34,6 +34,9 @@ Examples:
         topics: Vec<String>,
         #[command(flatten)]
         matching: MatchArg,
+        /// Proceed without --yes, but only if the remote has every message
+        #[arg(long, conflicts_with = "yes")]
+        if_drained: bool,
         #[command(flatten)]
         confirm: Confirmation,
         #[command(flatten)]

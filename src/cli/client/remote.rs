@@ -21,10 +21,10 @@ pub(super) async fn run(command: RemoteCommand, interrupt: Interrupt) -> Result<
         RemoteCommand::List { at, output } => {
             print_response(&at.region, Command::Remotes, &output, interrupt, remotes).await
         }
-        RemoteCommand::Remove { at, remote, topics, matching, confirm, output } => {
+        RemoteCommand::Remove { at, remote, topics, matching, if_drained, confirm, output } => {
             let (run, consent) = (confirm.run(), confirm.consent());
-            let command =
-                Command::RemoveRemote { remote, topics, run, consent }.matching(matching.globs());
+            let command = Command::RemoveRemote { remote, topics, run, consent, if_drained }
+                .matching(matching.globs());
             print_response(&at.region, command, &output, interrupt, removed).await
         }
     }

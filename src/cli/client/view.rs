@@ -135,7 +135,8 @@ mod tests {
             Remedy::Replicate { .. } => Remedy::Undo { options },
             Remedy::Undo { .. } => Remedy::Clear,
             Remedy::Clear => Remedy::Remove,
-            Remedy::Remove => Remedy::Unknown {},
+            Remedy::Remove => Remedy::RemoveIfDrained,
+            Remedy::RemoveIfDrained => Remedy::Unknown {},
             Remedy::Unknown {} => return None,
         })
     }

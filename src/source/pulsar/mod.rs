@@ -1,6 +1,7 @@
 //! A Pulsar cluster as a source. Its state is in the cluster, so operations work from any process.
 
 mod anchor;
+mod drained;
 mod notes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -338,6 +339,10 @@ impl TopicSource for ClusterSource {
         .await?;
         cursor.close().await?;
         Ok(true)
+    }
+
+    async fn find_undelivered(&self, topic: &str, remote: &str) -> Result<Option<String>, Error> {
+        drained::find_undelivered(&self.0, topic, remote).await
     }
 
     async fn remove(&self, (topic, remote): Link<'_>) -> Result<(), Error> {

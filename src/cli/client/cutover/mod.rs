@@ -197,7 +197,7 @@ fn next_steps(
         if partitions.iter().any(|it| it.replicating) {
             steps.push("stop the running replication; if other topics follow, restart it with --except for these".into());
         }
-        let moved = Finding::default().remote(&**to).remedy(Remedy::Remove);
+        let moved = Finding::default().remote(&**to).remedy(Remedy::RemoveIfDrained);
         let moved = Vec::from_iter(partitions.iter().map(|it| moved.clone().topic(&*it.topic)));
         for step in group(&moved).iter().flat_map(|it| it.steps(view.scope(), usize::MAX)) {
             steps.push(match moves_all {

@@ -3,12 +3,10 @@
 //! The remote may have the anchor's backlog already: from a restore, or through another cluster. Such
 //! copies name other positions, or none of the source's, so they are compared by producer and sequence ID.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::TryStreamExt;
 use georepl_cursor::Place;
-use georepl_replicator::filter::{self, Scope, Verdict};
 use georepl_replicator::message::Frame;
 use georepl_replicator::pulsar::failover::RoundTrip;
 use georepl_replicator::pulsar::source::TopicState;
@@ -271,13 +269,10 @@ impl Pair<'_> {
     /// The entries that the anchor would send.
     async fn backlog(&self, anchor: &Anchor) -> Result<Digests, Error> {
         let (topic, remote) = self.link;
-        let (scope, place) = (Scope::of(&anchor.progress, forwards(anchor)), anchor.place);
-        let (local, remote) = (self.source.name().clone(), Arc::<str>::from(remote));
-        let scan = self.source.scan_backlog(topic, place).await?;
+        let sends = anchor.sends(self.source.name(), remote);
+        let scan = self.source.scan_backlog(topic, anchor.place).await?;
         Ok(select(scan, move |position, facts| {
-            let is_sent = filter::decide(facts, &remote) == Verdict::Send
-                || scope.relay(facts, position, &local, &remote).is_some();
-            (is_sent && Place::before(position) >= place).then(|| Digest::of_send(facts))
+            sends(position, facts).then(|| Digest::of_send(facts))
         }))
     }
 
