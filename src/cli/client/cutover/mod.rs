@@ -193,8 +193,15 @@ fn next_steps(
         steps.push("keep replicate --follow running".into());
         steps.push("run cutover again when the other applications move".into());
     } else {
-        steps.push(format!("start the consumers on {to}, and then the producers"));
-        if partitions.iter().any(|it| it.replicating) {
+        let is_replicating = partitions.iter().any(|it| it.replicating);
+        // A broker refuses such a producer while any other is connected.
+        let exclusive = if is_replicating {
+            "; one with an Exclusive access mode can start only after the next step"
+        } else {
+            ""
+        };
+        steps.push(format!("start the consumers on {to}, and then the producers{exclusive}"));
+        if is_replicating {
             steps.push("stop the running replication; if other topics follow, restart it with --except for these".into());
         }
         let moved = Finding::default().remote(&**to).remedy(Remedy::RemoveIfDrained);
