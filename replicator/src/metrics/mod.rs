@@ -4,11 +4,14 @@
 //! [`Metrics`] among them, which bounds the number of series and also covers replications that have no replicator.
 
 mod age;
+mod contact;
 mod registry;
 mod replication;
 mod series;
 mod state;
 
+#[cfg(feature = "pulsar")]
+pub(crate) use contact::Contact;
 pub use registry::Metrics;
 pub(crate) use replication::Observed;
 pub use replication::{Backlog, ReplicationMetrics};

@@ -9,6 +9,7 @@ use georepl_storage::{Clock, Time};
 use parking_lot::Mutex;
 
 use super::age::{Ages, Now};
+use super::contact::Contact;
 use super::registry::{Metrics, READ_TIMEOUT};
 use super::series::Series;
 use super::state::{ReplicationState, Status};
@@ -24,7 +25,8 @@ pub struct Backlog {
     pub entries: u64,
     /// Their stored size.
     pub bytes: u64,
-    /// The time since the oldest was written. Zero without a backlog.
+    /// The time since the oldest was written. Zero without a backlog. While a Pulsar source does not respond, it is at
+    /// least the time since its last response.
     pub oldest_age: Duration,
 }
 
@@ -61,6 +63,13 @@ struct State {
     ages: Ages,
     /// The entry whose timestamp was last read from storage.
     measured: Option<Offset>,
+    freshness: Freshness,
+}
+
+/// How current the knowledge of a Pulsar source is.
+#[derive(Default)]
+pub(crate) struct Freshness {
+    pub(crate) source: Option<Contact>,
 }
 
 /// Where the backlog is now.
@@ -167,6 +176,11 @@ impl ReplicationMetrics {
         self.tracker.backlog()
     }
 
+    #[cfg(feature = "pulsar")]
+    pub(crate) fn change_freshness(&self, change: impl FnOnce(&mut Freshness)) {
+        change(&mut self.tracker.state.lock().freshness);
+    }
+
     pub(crate) fn attach(&self, replicator: Weak<dyn Observed>) {
         let mut state = self.tracker.state.lock();
         (state.replicator, state.status) = (Some(replicator), STOPPED);
@@ -222,6 +236,7 @@ impl Tracker {
             bytes: 0,
             ages: Ages::default(),
             measured: None,
+            freshness: Freshness::default(),
         };
         Self { series, clock: Clock::new(), state: Mutex::new(state) }
     }
@@ -239,7 +254,8 @@ impl Tracker {
 
     pub(super) fn backlog(&self) -> Backlog {
         let state = self.state.lock();
-        let oldest_age = state.ages.oldest(self.clock.now());
+        let silence = state.freshness.source.as_ref().map_or(Duration::ZERO, Contact::silence);
+        let oldest_age = state.ages.oldest(self.clock.now()).max(silence);
         Backlog { entries: state.entries, bytes: state.bytes, oldest_age }
     }
 

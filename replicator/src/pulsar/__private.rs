@@ -23,7 +23,8 @@ use super::failover::{
 pub use super::policies::waiting::Waiting;
 use super::policies::{Policies, PolicyFinding, Question, Resource, Rules, Settings};
 use super::source::{CursorError, Machine, TopicState};
-use super::{PulsarError, PulsarRemote, PulsarSource, Threat};
+use super::{PulsarCursor, PulsarError, PulsarRemote, PulsarSource, Threat};
+use crate::metrics::{Contact, ReplicationMetrics};
 use crate::verify::VerifyError;
 
 /// Gives the model check the machine's private input.
@@ -84,6 +85,26 @@ pub async fn apply_unless(
     is_switched: Question<'_>,
 ) -> Result<Vec<PolicyFinding>, PulsarError> {
     policies.apply_unless(cluster, resource, source, rules, is_switched).await
+}
+
+/// Tells a replication's gauges how current their knowledge of a Pulsar source is.
+pub struct Ages(pub ReplicationMetrics);
+
+impl Ages {
+    /// The source counts as silent from the first call, until a cursor is open.
+    pub fn expect_source(&self) {
+        self.0.change_freshness(|it| _ = it.source.get_or_insert_with(Contact::new));
+    }
+
+    /// Its surveys show that the source responds.
+    pub fn follow(&self, cursor: &PulsarCursor) {
+        self.0.change_freshness(|it| it.source = Some(cursor.contact()));
+    }
+
+    /// This process no longer replicates the topic.
+    pub fn forget(&self) {
+        self.0.change_freshness(|it| *it = <_>::default());
+    }
 }
 
 /// The steps that can use a reading.

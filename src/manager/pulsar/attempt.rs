@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use georepl_replicator::metrics::ReplicationState;
+use georepl_replicator::pulsar::__private::Ages;
 use georepl_replicator::pulsar::source::{Begin, CursorError, CursorOptions};
 use georepl_replicator::pulsar::{PulsarCursor, PulsarSource};
 use georepl_replicator::source::LogSource;
@@ -72,6 +73,8 @@ pub(crate) fn guard(
 impl PulsarAttempt<'_> {
     async fn run(self) -> Next {
         let replication = &self.job.replication;
+        let ages = Ages(replication.metrics());
+        ages.expect_source();
         let has_seen_anchor = !replication.progress().backlog_unknown;
         let open = async {
             if !has_seen_anchor {
@@ -88,6 +91,11 @@ impl PulsarAttempt<'_> {
         };
         if !opened.as_ref().is_err_and(CursorError::is_storage_failure) {
             *self.unloadable_since.lock() = None;
+        }
+        match &opened {
+            Ok(cursor) => ages.follow(cursor),
+            Err(CursorError::Standby(_) | CursorError::NotFound(_)) => ages.forget(),
+            Err(_) => {}
         }
         let cursor = match opened {
             Ok(cursor) => cursor,

@@ -20,6 +20,7 @@ use super::error::CursorError;
 use super::machine::{Gap, GapKind};
 use super::session::{Move, Omissions, Session, Shared, report_omitted};
 use crate::message::unix_time_ms;
+use crate::metrics::Contact;
 use crate::pulsar::client::admin::InternalStats;
 use crate::pulsar::client::connection::Heard;
 use crate::pulsar::client::ledgers::ORIGIN;
@@ -121,6 +122,11 @@ impl PulsarCursor {
     /// The topic's `internalStats` at each periodic survey, or `None` if that has failed.
     pub(crate) fn surveys(&self) -> broadcast::Receiver<Option<Arc<InternalStats>>> {
         self.shared.surveys.subscribe()
+    }
+
+    /// It keeps ageing after the cursor is closed.
+    pub(crate) fn contact(&self) -> Contact {
+        self.shared.contact.clone()
     }
 
     /// Waits until the cursor is closed, and returns the cause. Cancel-safe.

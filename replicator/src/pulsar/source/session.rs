@@ -23,6 +23,7 @@ use super::queue::Queue;
 use super::record::{Record, Stamp, new_epoch};
 use crate::filter::Scope;
 use crate::message::{Frame, unix_time_ms};
+use crate::metrics::Contact;
 use crate::pulsar::client::admin::InternalStats;
 use crate::pulsar::client::connection::{Heard, Seat};
 use crate::pulsar::client::error::one_line;
@@ -47,6 +48,7 @@ pub(super) struct Shared {
     /// The queue has changed.
     pub(super) wake: Notify,
     pub(super) status: watch::Sender<Status>,
+    pub(super) contact: Contact,
     /// The responses of the periodic surveys, or `None` after a failed one.
     pub(super) surveys: broadcast::Sender<Option<Arc<InternalStats>>>,
 }
@@ -158,6 +160,7 @@ impl Session {
                 queue,
                 wake: Notify::new(),
                 status,
+                contact: Contact::new(),
                 surveys: broadcast::Sender::new(1),
             }),
             machine: record.machine(),
@@ -193,6 +196,7 @@ impl Session {
             session.write().await?;
         }
         session.publish_status();
+        session.shared.contact.renew(session.next_survey);
         Ok(session)
     }
 
@@ -633,6 +637,7 @@ impl Session {
         if review == Review::Skip {
             self.pace.finish_review();
             self.schedule_survey();
+            self.shared.contact.renew(self.next_survey);
             return Ok(());
         }
         let surveyed = self.survey().await;
@@ -645,6 +650,7 @@ impl Session {
             return Ok(());
         }
         let internals = Arc::new(surveyed?);
+        self.shared.contact.renew(self.next_survey);
         let _ = self.shared.surveys.send(Some(internals.clone()));
         self.note_reader(&internals).await?;
         self.holes.last = None;

@@ -15,6 +15,7 @@ mod restore;
 use std::convert::Infallible;
 
 use georepl_cursor::{ManagedLedger, Offset};
+use georepl_replicator::pulsar::__private::Ages;
 
 pub(crate) use self::migration::Pair;
 pub(crate) use self::migration::{Handover, HandoverPlan};
@@ -92,4 +93,5 @@ pub(crate) async fn deselect(job: &Job) {
 /// Call it when the task ends. What it has announced stays in the backup.
 pub(crate) fn forget(job: &Job) {
     job.remote.selection().forget(job.topic());
+    Ages(job.replication.metrics()).forget();
 }
