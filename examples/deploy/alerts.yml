@@ -27,20 +27,26 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Replication from {{ $labels.local }} to {{ $labels.remote }} needs an operator. Run georepl why for the topics that the status page shows as stuck."
-      # The backlog and the lag of a topic that has not opened are unknown, so the next two rules miss it.
+      # The backlog and the lag of a region's topic that has not opened are unknown, so the rules on them miss it.
       - alert: GeoreplReplicationNotRunning
         expr: sum by (local, remote) (georepl_replication_state{state=~"starting|retrying"}) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "Replication from {{ $labels.local }} to {{ $labels.remote }} keeps starting or retrying. Run georepl why."
-      # Set the threshold to your recovery point objective. A paused topic counts too.
+      # Set the threshold to your recovery point objective. A paused topic and a silent source count too.
       - alert: GeoreplLagHigh
         expr: max by (local, remote) (georepl_replication_oldest_age_seconds) > 300
         for: 2m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.remote }} is {{ $value | humanizeDuration }} behind {{ $labels.local }}."
+      - alert: GeoreplSubscriptionSyncOld
+        expr: max by (local, remote) (georepl_replication_subscription_sync_age_seconds) > 300
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The subscriptions in {{ $labels.remote }} are {{ $value | humanizeDuration }} behind {{ $labels.local }}. Run georepl status."
       - alert: GeoreplReplicationStalled
         expr: |
           count by (local, remote) (

@@ -124,6 +124,7 @@ impl Metrics {
             let backlog = tracker.backlog();
             let totals = totals.entry(&tracker.series.names).or_default();
             totals.add(tracker.status(), backlog.bytes, backlog.oldest_age);
+            totals.sync_age = totals.sync_age.max(tracker.sync_age());
         }
         series.iter().for_each(|series| series.set(&totals[&series.names]));
         self.0.budget.lock().iter().for_each(BudgetSeries::set);

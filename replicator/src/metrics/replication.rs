@@ -7,6 +7,7 @@ use std::time::Duration;
 use georepl_cursor::{Entry, ManagedLedger, Offset, WeakManagedLedger};
 use georepl_storage::{Clock, Time};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::age::{Ages, Now};
 use super::contact::Contact;
@@ -70,6 +71,8 @@ struct State {
 #[derive(Default)]
 pub(crate) struct Freshness {
     pub(crate) source: Option<Contact>,
+    /// When the remote last had the positions of its subscriptions.
+    pub(crate) synced: Option<Instant>,
 }
 
 /// Where the backlog is now.
@@ -257,6 +260,10 @@ impl Tracker {
         let silence = state.freshness.source.as_ref().map_or(Duration::ZERO, Contact::silence);
         let oldest_age = state.ages.oldest(self.clock.now()).max(silence);
         Backlog { entries: state.entries, bytes: state.bytes, oldest_age }
+    }
+
+    pub(super) fn sync_age(&self) -> Option<Duration> {
+        self.state.lock().freshness.synced.map(|it| it.elapsed())
     }
 
     /// Marks a replication whose handles were all dropped as stopped, unless it has failed. Returns whether its cursor still exists.

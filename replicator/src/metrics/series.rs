@@ -1,8 +1,8 @@
 //! The metrics under one set of labels.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use ::metrics::{Counter, Gauge, Histogram, IntoF64, Label, counter, gauge, histogram};
@@ -48,6 +48,8 @@ pub(super) struct Series {
     connected: Gauge,
     in_flight_bytes: Gauge,
     quarantine: Gauge,
+    /// Only a replication that syncs subscriptions has it.
+    sync_age: OnceLock<Gauge>,
     /// A gauge for each state and wait reason that has occurred.
     occurred: Mutex<Vec<(Class, Gauge)>>,
 }
@@ -66,6 +68,7 @@ pub(super) struct Totals {
     connected: u64,
     in_flight_bytes: u64,
     quarantine: u64,
+    pub(super) sync_age: Option<Duration>,
     replications: BTreeMap<Class, u64>,
 }
 
@@ -98,6 +101,7 @@ impl Series {
             connected: gauge("georepl_replication_connected"),
             in_flight_bytes: gauge("georepl_replication_in_flight_bytes"),
             quarantine: gauge("georepl_replication_quarantine_entries"),
+            sync_age: OnceLock::new(),
             occurred: Mutex::default(),
             names,
         }
@@ -142,6 +146,15 @@ impl Series {
         self.connected.set(totals.connected as f64);
         self.in_flight_bytes.set(totals.in_flight_bytes as f64);
         self.quarantine.set(totals.quarantine as f64);
+        if totals.sync_age.is_some() || self.sync_age.get().is_some() {
+            let register = || {
+                gauge!(
+                    "georepl_replication_subscription_sync_age_seconds",
+                    labels(&self.names).iter()
+                )
+            };
+            self.sync_age.get_or_init(register).set(totals.sync_age.unwrap_or_default());
+        }
         let mut occurred = self.occurred.lock();
         for class in totals.replications.keys() {
             if !occurred.iter().any(|(known, _)| known == class) {

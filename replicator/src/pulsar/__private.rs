@@ -1,6 +1,7 @@
 //! What only georepl's own crates and tests use. It can change in any release.
 
 use georepl_cursor::{Place, Progress};
+use tokio::time::Instant;
 
 pub use super::checks::grants::{Lockout, lockouts};
 pub use super::checks::preflight::remote::{
@@ -99,6 +100,18 @@ impl Ages {
     /// Its surveys show that the source responds.
     pub fn follow(&self, cursor: &PulsarCursor) {
         self.0.change_freshness(|it| it.source = Some(cursor.contact()));
+    }
+
+    /// The subscriptions count as unsynced from the first call.
+    pub fn expect_sync(&self) {
+        self.0.change_freshness(|it| _ = it.synced.get_or_insert_with(Instant::now));
+    }
+
+    /// The remote has the positions that were read at this time, unless one of the results holds an advance back.
+    pub fn on_sync<'a>(&self, read: Instant, mut results: impl Iterator<Item = &'a Synced>) {
+        if !results.any(Synced::is_held) {
+            self.0.change_freshness(|it| it.synced = Some(read));
+        }
     }
 
     /// This process no longer replicates the topic.

@@ -75,6 +75,9 @@ impl PulsarAttempt<'_> {
         let replication = &self.job.replication;
         let ages = Ages(replication.metrics());
         ages.expect_source();
+        if !self.job.remote.subscriptions.is_empty() {
+            ages.expect_sync();
+        }
         let has_seen_anchor = !replication.progress().backlog_unknown;
         let open = async {
             if !has_seen_anchor {

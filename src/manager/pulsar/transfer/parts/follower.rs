@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use georepl_cursor::Place;
+use georepl_replicator::pulsar::__private::Ages;
 use georepl_replicator::pulsar::failover::{Positions, Subscriptions, Synced};
 use georepl_replicator::pulsar::{PulsarCursor, PulsarError, PulsarSource};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use wildmatch::WildMatch;
 
 use super::shortfall::Shortfall;
@@ -88,7 +89,12 @@ impl<'a> Follower<'a> {
         sleep(FIRST_DELAY).await;
         let mut positions = self.subscriptions.positions().await;
         loop {
+            let read = Instant::now();
             let failure = Box::pin(self.sync(Round::Periodic, positions, cursor)).await.err();
+            if failure.is_none() {
+                let results = Notes::of(cursor).await.subscriptions;
+                Ages(self.job.replication.metrics()).on_sync(read, results.values());
+            }
             if let Some(error) = &failure
                 && failure != logged
                 && let Some(line) =
