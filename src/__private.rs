@@ -16,6 +16,10 @@ pub fn scope(manager: &Manager) -> Scope {
     Scope { source: manager.address().as_deref().map(Into::into), selection: None }
 }
 
+pub fn unowned(manager: &Manager) -> Option<String> {
+    manager.unowned()
+}
+
 /// A region stores the address, and suggests it in a `replicate` command.
 pub fn with_address(remote: Remote, address: String) -> Remote {
     remote.with_address(address)

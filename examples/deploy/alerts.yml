@@ -21,6 +21,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} cannot list the topics, or cannot start replicating some. Its status page has the cause."
+      - alert: GeoreplShardMissing
+        expr: georepl_source_unowned_partitions > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} sees {{ $value }} partitions that no shard replicates. Its status page names the shard."
       - alert: GeoreplReplicationBlocked
         expr: sum by (local, remote) (georepl_replication_state{state="blocked"}) > 0
         for: 2m

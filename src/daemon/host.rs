@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
+use georepl::__private::unowned;
 use georepl::{Admin, Error, TopicHeld};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -55,6 +56,7 @@ impl Host for DaemonHost {
                 errors.len()
             ),
         }));
+        warnings.extend(unowned(self.admin.manager()).map(|it| format!("Shards: {it}")));
         let unopened = self.admin.manager().unopened();
         warnings.extend(unopened.first_key_value().map(|(topic, cause)| {
             format!("Topics that do not open: {}. {topic}: {cause}", unopened.len())

@@ -40,6 +40,8 @@ pub(super) struct Context {
     pub(super) survey: Survey,
     pub(super) filter: Mutex<Option<TopicFilter>>,
     pub(super) sharding: std::sync::OnceLock<super::shard::Sharding>,
+    /// A warning about the other shards.
+    pub(super) unowned: Mutex<Option<String>>,
     /// By remote. The rules and the replications own them.
     quotas: Mutex<BTreeMap<String, Weak<Quota>>>,
 }
@@ -58,6 +60,7 @@ impl Context {
             filter: Mutex::default(),
             address: Mutex::default(),
             sharding: <_>::default(),
+            unowned: Mutex::default(),
             quotas: Mutex::default(),
             source,
             slots,

@@ -20,6 +20,7 @@ mod losses;
 mod monitor;
 mod names;
 mod options;
+mod other_shards;
 mod progress;
 #[cfg_attr(not(feature = "pulsar"), path = "without_pulsar.rs")]
 pub(crate) mod pulsar;
@@ -381,6 +382,11 @@ impl Manager {
     /// [`snapshot`](Self::snapshot), so monitor both. It does no I/O.
     pub fn rule_errors(&self) -> BTreeMap<Arc<str>, Error> {
         self.0.context.rule_errors.lock().clone()
+    }
+
+    /// A warning about the partitions of other shards that no process replicates. It does no I/O.
+    pub(crate) fn unowned(&self) -> Option<String> {
+        self.0.context.unowned.lock().clone()
     }
 
     /// The topics with an accepted gap, or a subscription that is ahead at the remote, and the

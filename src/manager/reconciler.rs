@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep_until};
 use self::topic::{Plan, Topic};
 use super::context::Context;
 use super::discovery::{TopicWatch, survey_unmatched};
+use super::other_shards;
 use super::remote::Quota;
 use super::rules::Rules;
 use crate::error::Error;
@@ -119,6 +120,7 @@ impl Reconciler {
                 () = task.run(received, freed) => {}
                 () = Box::pin(surveyed.survey.run(|topic| surveyed.accepts(topic) == Ok(true))) => {}
                 () = Box::pin(survey_unmatched(&surveyed)) => {}
+                () = Box::pin(other_shards::watch(&surveyed)) => {}
                 () = Box::pin(surveyed.losses.take_over(surveyed.source.region())) => {}
                 Some(never) = Box::pin(OptionFuture::from(follow_losses)) => match never {},
             }

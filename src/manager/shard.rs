@@ -63,6 +63,15 @@ impl Sharding {
         self.selections.send_replace(selections);
     }
 
+    /// By remote.
+    pub(super) fn assignments(&self) -> Vec<(String, Assignment)> {
+        self.selections
+            .borrow()
+            .iter()
+            .map(|(remote, it)| (remote.clone(), Assignment::new(self.shard, it)))
+            .collect()
+    }
+
     /// Returns once the [`note`](Self::note) is not `stored`, as after a reload.
     pub(super) async fn note_other_than(
         &self,

@@ -65,14 +65,7 @@ impl Manager {
 
     /// This process's own, by remote.
     pub(crate) fn assignments(&self) -> Vec<(String, Assignment)> {
-        let Some(Sharding { shard, selections }) = self.0.context.sharding.get() else {
-            return Vec::new();
-        };
-        let selections = selections.borrow();
-        selections
-            .iter()
-            .map(|(remote, it)| (remote.clone(), Assignment::new(*shard, it)))
-            .collect()
+        self.0.context.sharding.get().map(Sharding::assignments).unwrap_or_default()
     }
 }
 
