@@ -14,7 +14,7 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} cannot accept writes or repair ledgers. /readyz has the cause."
+          summary: "{{ $labels.instance }} cannot accept writes, reach its source or repair ledgers. /readyz has the cause."
       - alert: GeoreplRulesNotApplied
         expr: georepl_rule_errors > 0
         for: 5m

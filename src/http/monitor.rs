@@ -2,6 +2,7 @@
 //! page or the readiness check does no I/O.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use parking_lot::Mutex;
@@ -20,13 +21,16 @@ const INTERVAL_PER_REPLICATION: Duration = Duration::from_micros(200);
 pub(super) struct Monitor {
     pub(super) host: Arc<dyn Host>,
     pub(super) started: Instant,
+    /// The brokers and the admin API of a Pulsar source have both accepted a request.
+    pub(super) has_reached_source: AtomicBool,
     history: Mutex<Arc<History>>,
 }
 
 impl Monitor {
     pub(super) fn new(host: Arc<dyn Host>) -> Self {
         host.admin().manager().expect_scrapes();
-        Self { host, started: Instant::now(), history: Mutex::default() }
+        let has_reached_source = host.admin().manager().pulsar_source().is_none().into();
+        Self { host, has_reached_source, started: Instant::now(), history: Mutex::default() }
     }
 
     pub(super) fn history(&self) -> Arc<History> {
@@ -34,7 +38,7 @@ impl Monitor {
     }
 
     pub(super) async fn run(self: Arc<Self>, probe: Arc<Probe>) {
-        tokio::join!(self.sample_replications(), self.sample_storage(&probe));
+        tokio::join!(self.sample_replications(), self.sample_storage(&probe), self.reach_source());
     }
 
     async fn sample_replications(&self) {
@@ -47,6 +51,16 @@ impl Monitor {
             metrics::upkeep();
             sleep(SAMPLE_INTERVAL + INTERVAL_PER_REPLICATION * count).await;
         }
+    }
+
+    /// A later outage must not make every daemon unready at once. The log and the status page have the cause.
+    async fn reach_source(&self) {
+        let admin = self.host.admin();
+        let Some(source) = admin.manager().pulsar_source() else { return };
+        while source.log_in().await.is_err() || admin.topics().await.is_err() {
+            sleep(SAMPLE_INTERVAL).await;
+        }
+        self.has_reached_source.store(true, Ordering::Relaxed);
     }
 
     async fn sample_storage(&self, probe: &Probe) {

@@ -1,5 +1,7 @@
 //! The readiness check and the metrics endpoint.
 
+use std::sync::atomic::Ordering;
+
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
@@ -10,7 +12,7 @@ use metrics::gauge;
 use super::error::Result;
 use super::state::{App, Role, State};
 
-/// Why the process cannot accept writes, or cannot repair. A remote's state never counts. The text is
+/// Why the process cannot accept writes, replicate or repair. A remote's state never counts. The text is
 /// public, so it has no details.
 pub(super) fn not_ready(state: &State) -> Option<&'static str> {
     let admin = state.admin().ok();
@@ -31,6 +33,8 @@ pub(super) fn not_ready(state: &State) -> Option<&'static str> {
         Some("the metadata store is unavailable")
     } else if !has_started {
         Some("starting")
+    } else if state.monitor().is_ok_and(|it| !it.has_reached_source.load(Ordering::Relaxed)) {
+        Some("the source has not accepted a request yet")
     } else if admin.is_some_and(has_too_few_bookies) {
         Some("too few bookies are writable")
     } else {
