@@ -1,4 +1,4 @@
-//! How long applications are down for `cutover --wait` beside `replicate --follow`.
+//! How long applications are down for `cutover --wait` or `failover` beside `replicate --follow`.
 //!
 //! Each partition has two subscriptions, of which one is behind, and a producer. The limit is curl reading each
 //! partition's `stats` and `internalStats` once from both clusters.
@@ -26,6 +26,9 @@ pub(crate) struct Backlog {
     /// Also measure with so many partly acknowledged batches in each partition
     #[arg(long, value_name = "BATCHES", requires = "backlog_mib")]
     partial: Option<u64>,
+    /// Measure failover instead
+    #[arg(long, requires = "cutover", conflicts_with = "partial")]
+    failover: bool,
 }
 
 struct Migration<'a> {
@@ -47,6 +50,9 @@ pub(crate) fn measure(
     let _follower =
         Process(migration.georepl("replicate --policies --subscriptions --follow").spawn()?);
     migration.await_follower();
+    if backlog.failover {
+        return migration.measure_failover(&format!("{} partitions", count(partitions)), report);
+    }
     migration.measure(&format!("{} partitions", count(partitions)), report)?;
     if let Some(batches) = backlog.partial {
         let left = Vec::from_iter((0..batches).map(|batch| (batch * BATCH).to_string())).join(",");
@@ -169,6 +175,28 @@ impl<'a> Migration<'a> {
             ("peak resident memory", Unit::Bytes),
         ];
         for (index, (name, unit)) in figures.into_iter().enumerate() {
+            let value = spread(rounds.iter().map(|it| it[index]));
+            report.figures.push(Figure { what: format!("{what}: {name}"), unit, value });
+        }
+        Ok(())
+    }
+
+    /// An undo follows each round, so that each applies the waiting TTL.
+    fn measure_failover(&self, what: &str, report: &mut Report) -> Result<(), Failed> {
+        let time = |mut command: Command| run(&mut [&mut command], 1).map(|it| it.sample.wall);
+        let mut rounds = Vec::new();
+        for _ in 0..report.rounds {
+            let failover = time(self.georepl("failover --yes"))?;
+            rounds
+                .push([failover.as_nanos() as f64, failover.div_duration_f64(time(self.curl())?)]);
+            time(self.georepl("cutover --undo"))?;
+            self.await_follower();
+        }
+        for (index, (name, unit)) in
+            [("failover", Unit::Nanoseconds), ("failover ÷ curl", Unit::Ratio)]
+                .into_iter()
+                .enumerate()
+        {
             let value = spread(rounds.iter().map(|it| it[index]));
             report.figures.push(Figure { what: format!("{what}: {name}"), unit, value });
         }
