@@ -45,7 +45,8 @@ fn dashboard_and_alerts_use_exported_metrics_and_labels_are_escaped() {
         // The tests of certificates and of a Pulsar source see these.
         let elsewhere = metric_names(
             "georepl_certificate_expiry_timestamp_seconds georepl_source_gaps_total georepl_source_filtered_total \
-             georepl_source_anchors_near_quota",
+             georepl_source_anchors_near_quota georepl_source_used_after_switch georepl_source_unowned_partitions \
+             georepl_replication_subscription_sync_age_seconds",
         );
         assert_eq!(&(&metric_names(&file) - &exported) - &elsewhere, BTreeSet::new());
     }

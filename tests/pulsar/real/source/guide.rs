@@ -13,7 +13,8 @@ use crate::shell::{Background, Shell};
 const GUIDE: &str = concat!(
     include_str!("../../../../docs/migrate-pulsar.md"),
     include_str!("../../../../docs/operations/take-over.md"),
-    include_str!("../../../../docs/operations/pulsar-backup.md")
+    include_str!("../../../../docs/operations/pulsar-backup.md"),
+    include_str!("../../../../docs/operations/consumer-failover.md")
 );
 
 /// The guide's code blocks under a heading.

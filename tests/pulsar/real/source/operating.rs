@@ -26,7 +26,7 @@ fn second_daemon_stands_by_and_takes_over_without_a_repeat() {
             .then_some(())
     });
     assert_eq!(http.send("GET /v1/why").json()[0]["reason"], "owned-elsewhere");
-    assert_eq!(http.send("GET /readyz").status, 200);
+    until("readiness", || (http.send("GET /readyz").status == 200).then_some(()));
     let publish = http.send_body(&format!("POST /v1/topics/{namespace}/t/messages"), "{}");
     assert!(publish.body.contains("not a region"), "{}", publish.body);
 

@@ -23,6 +23,20 @@ final class Load {
         clock.scheduleWithFixedDelay(publish, 0, 1_000_000 / options.number("rate", 500), TimeUnit.MICROSECONDS);
     }
 
+    /** Ends without the broker, and returns the numbers of the confirmed messages. */
+    List<Long> abandon() throws Exception {
+        clock.shutdownNow();
+        clock.awaitTermination(2, TimeUnit.MINUTES);
+        List<Long> confirmed = new ArrayList<>();
+        for (int index = 0; index < sent.size(); index++) {
+            if (sent.get(index).isDone() && !sent.get(index).isCompletedExceptionally()) {
+                confirmed.add(from + index);
+            }
+        }
+        producer.close();
+        return confirmed;
+    }
+
     /** Waits until every message is stored, and returns the next number. */
     long finish() throws Exception {
         clock.shutdown();

@@ -30,6 +30,7 @@ public final class Tool {
             table   CLUSTER TOPIC                  the number that a table view has for each key
             load    CLUSTER TOPIC [--from 0] [--rate 500] [--size 100] [--batch-ms N]     publishes in the background
             finish  CLUSTER TOPIC                  ends that, and answers the next number
+            abandon CLUSTER TOPIC                  ends it without the broker, and answers the confirmed numbers
             listen  CLUSTER TOPIC SUBSCRIPTION [--shared]     consumes in the background; see Application
             received | leave CLUSTER TOPIC SUBSCRIPTION       the numbers that it has acknowledged | also ends it
             stored  CLUSTER TOPIC                  the entries in hexadecimal, from the bookies
@@ -124,6 +125,7 @@ public final class Tool {
             case "table" -> Read.table(this, cluster, words.get(1));
             case "load" -> loads.put(cluster + words.get(1), new Load(client(cluster), options));
             case "finish" -> loads.remove(cluster + words.get(1)).finish();
+            case "abandon" -> loads.remove(cluster + words.get(1)).abandon();
             case "listen" -> applications.put(words.toString(), new Application(client(cluster), options));
             case "received" -> applications.get(words.toString()).received();
             case "leave" -> applications.remove(words.toString()).stop();
