@@ -49,6 +49,20 @@ pub(super) async fn find_undelivered(
     if anchor.gap.is_some() || anchor.progress.loss.is_some() {
         return Ok(Some(format!("{remote} may lack messages; see georepl why")));
     }
+    let first = first_unsent(source, topic, remote, &anchor).await?;
+    Ok(first.map(|at| {
+        format!(
+            "{remote} lacks its messages from {at} on; move their producer, and run replicate again"
+        )
+    }))
+}
+
+pub(super) async fn first_unsent(
+    source: &PulsarSource,
+    topic: &str,
+    remote: &str,
+    anchor: &Anchor,
+) -> Result<Option<Position>, Error> {
     if !anchor.has_backlog {
         return Ok(None);
     }
@@ -56,10 +70,5 @@ pub(super) async fn find_undelivered(
     let mut backlog = select(source.scan_backlog(topic, anchor.place).await?, move |at, facts| {
         sends(at, facts).then_some(())
     });
-    let first = backlog.try_next().await?;
-    Ok(first.map(|(at, ())| {
-        format!(
-            "{remote} lacks its messages from {at} on; move their producer, and run replicate again"
-        )
-    }))
+    Ok(backlog.try_next().await?.map(|(at, ())| at))
 }

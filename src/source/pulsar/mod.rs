@@ -3,6 +3,7 @@
 mod anchor;
 mod drained;
 mod notes;
+mod switch;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Once};
@@ -11,7 +12,7 @@ use std::time::SystemTime;
 use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt, stream};
 use georepl_cursor::{Loss, Place, Position, Progress, StartAt};
-use georepl_replicator::pulsar::__private::{Reading, resume_sync};
+use georepl_replicator::pulsar::__private::Reading;
 use georepl_replicator::pulsar::failover::{Failover, Subscriptions, Synced};
 use georepl_replicator::pulsar::source::{
     AnchorState, CursorError, CursorOptions, GapKind, Ledgers, TopicState, gaps_found,
@@ -27,6 +28,7 @@ pub(crate) use self::anchor::{Anchor, OPEN_GAP, Obstacle, describe_gap};
 pub(crate) use self::notes::{
     Notes, RestoreWatch, UNREAD, clear_stall, pair_of, place_of, record_stall,
 };
+pub(crate) use self::switch::{forget_switch, note_go};
 use super::moves::guard;
 use super::{
     CursorMove, CursorRecord, Depth, Link, Mode, Move, Replicated, ReplicationRecord, TopicRecord,
@@ -110,6 +112,12 @@ impl TopicSource for ClusterSource {
         };
         let mut replications = BTreeMap::new();
         for (remote, anchor) in anchors {
+            let activity = match depth == Depth::Everything {
+                true => {
+                    Box::pin(switch::describe_activity(&self.0, topic, &remote, &anchor)).await?
+                }
+                false => None,
+            };
             let evicted = Some(evicted(&anchor)).filter(|it| *it > 0);
             let AnchorState { is_recorded, place, backlog, owner, gap, notes, progress, .. } =
                 anchor;
@@ -124,9 +132,7 @@ impl TopicSource for ClusterSource {
             let options = super::RunOptions::of(&progress);
             let undo = Remedy::Undo { options: options.mapping(topic) };
             let mut record = ReplicationRecord {
-                warning: notes
-                    .describe_activity()
-                    .map(|it| Finding::new("after-switch", it).remedy(undo)),
+                warning: activity.map(|it| Finding::new("after-switch", it).remedy(undo)),
                 cursor: CursorRecord { name, mark_delete, backlog, error: None },
                 lacks_position: !is_recorded,
                 has_unreported: !notes.operations.is_empty() || notes.skipped > 0,
@@ -518,33 +524,6 @@ async fn anchor_of(
     }
     let TopicState { ledgers, mut anchors, .. } = source.inspect(topic).await?;
     Ok((ledgers, anchors.remove(remote).ok_or_else(|| never_replicated(topic, remote))?))
-}
-
-/// Makes an anchor forget a switch that was called off. Its replication restarts, and syncs at once.
-pub(crate) async fn forget_switch(
-    source: &Arc<PulsarSource>,
-    topic: &str,
-    remote: &str,
-    subscriptions: &[String],
-) -> Result<(), Error> {
-    let forget = |notes: &mut Notes| {
-        notes.after_switch = <_>::default();
-        for (name, synced) in &mut notes.subscriptions {
-            if synced.has_moved || subscriptions.contains(name) {
-                resume_sync(synced, super::now_ms());
-            }
-        }
-    };
-    let Some(anchor) = source.inspect(topic).await?.anchors.remove(remote) else { return Ok(()) };
-    let mut notes = Notes::parse(&anchor.notes);
-    forget(&mut notes);
-    // An owner that must not be disconnected notices it within a minute.
-    if notes == Notes::parse(&anchor.notes) || evicted(&anchor) > 0 {
-        return Ok(());
-    }
-    let cursor = evict(source, topic, remote).await?;
-    Notes::update(&cursor, forget).await?;
-    Ok(cursor.close().await?)
 }
 
 /// The disconnected owner reopens the anchor after a delay, and then finds the change.

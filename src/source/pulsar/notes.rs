@@ -206,7 +206,7 @@ impl Notes {
             Activity { has_client: true, .. } => Some(
                 "an application uses the source after the switch; stop it, or call the switch off with georepl cutover --undo",
             ),
-            Activity { published_after: 1.., .. } => Some(
+            Activity { has_messages: true, .. } => Some(
                 "the source has got messages since the switch, and only a running replication copies them; move their \
                  producer, or call the switch off with georepl cutover --undo",
             ),

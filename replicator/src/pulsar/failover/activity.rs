@@ -17,8 +17,12 @@ use crate::pulsar::PulsarError;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Activity {
-    /// The number of the switch after which it has got messages, or 0.
-    pub published_after: u64,
+    /// The remote had every message then, so that `status` can judge a backlog without a replication.
+    pub has_go: bool,
+    /// The switch's number in the record.
+    pub number: u64,
+    /// It has got messages since.
+    pub has_messages: bool,
     /// A producer is connected, or a consumer of a subscription that has moved.
     pub has_client: bool,
 }
@@ -34,14 +38,14 @@ impl Records {
         let Some(switch) = custody.moved(Subject::Producers) else {
             return Ok(Activity::default());
         };
-        let is_late = match sent {
+        let has_messages = match sent {
             None => false,
             Some(entry) if !switch.is_failover() => {
                 Place::before(entry) >= switch.usage.end.place()
             }
             // The stranded messages are older than the failover.
             Some(entry) => {
-                earlier.published_after == switch.number
+                (earlier.has_messages && earlier.number == switch.number)
                     || self.publish_time(entry).await? > Some(switch.usage.flow_ms)
             }
         };
@@ -51,7 +55,9 @@ impl Records {
             subscriptions.contains(name) && custody.moved(Subject::Subscription(name)).is_some()
         };
         Ok(Activity {
-            published_after: if is_late { switch.number } else { 0 },
+            has_go: !switch.is_failover(),
+            number: switch.number,
+            has_messages,
             has_client: !producers.is_empty() || consumers.iter().any(|it| has_moved(&it.0)),
         })
     }

@@ -21,7 +21,7 @@ use crate::error::{Error, ErrorKind};
 use crate::manager::Retries;
 use crate::manager::pulsar::{Handover, HandoverPlan, PolicySync};
 use crate::source::RunOptions;
-use crate::source::pulsar::{Notes, describe_gap};
+use crate::source::pulsar::{NOTICES, Notes, describe_gap, note_go};
 
 /// One partition during one phase, with what its steps pass on to each other.
 struct Partition<'a, 'run> {
@@ -356,6 +356,15 @@ impl Partition<'_, '_> {
         let settlement = facts.settlement().expect("only a handover is recorded");
         let last = facts.rechecks().last().expect("the source was checked again");
         let is_early = run.request.scope == Scope::Consumers;
-        Ok(run.sync(facts).record_go(settlement, &last.usage, is_early).await?)
+        run.sync(facts).record_go(settlement, &last.usage, is_early).await?;
+        let is_unattended = facts.anchor().is_some_and(|it| !it.is_running);
+        if is_unattended
+            && !is_early
+            && !run.request.mode.terminates()
+            && let Err(error) = Box::pin(note_go(run.source, &facts.topic, run.remote.name())).await
+        {
+            tracing::warn!(target: NOTICES, topic = facts.topic, "status will not know of GO until a replication runs: {error}");
+        }
+        Ok(())
     }
 }

@@ -85,7 +85,10 @@ fn namespace_is_migrated_and_moved_back() {
         said.lines().all(|line| line.len() <= 120 || line.starts_with("    georepl ")),
         "{said}"
     );
-    drop(following);
+    following.stop();
+    DEFAULTS.java(format!("connect west {topic}"));
+    assert!(route.status(1).contains("uses the source after the switch"));
+    DEFAULTS.java(format!("detach west {topic}"));
     until("the anchor to be free", || (route.why(&topic)["reason"] == "not-running").then_some(()));
     assert_eq!(DEFAULTS.numbers("east", &topic), Vec::from_iter(0..11));
     assert_eq!(route.deliveries("east", &topic, "app"), [2, 6, 9, 10]);

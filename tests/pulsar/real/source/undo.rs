@@ -28,7 +28,9 @@ fn undo_takes_the_policies_back_and_resumes_the_sync() {
     assert!(released.iter().zip(&waiting).all(|(new, old)| new != old), "{released:?}");
     route.set("east", &space, "POST maxTopicsPerNamespace 70");
 
+    route.status(0);
     route.produce(&topic, 3..5);
+    assert!(route.status(1).contains("has got messages since the switch"));
     let clean_up = format!("remote remove --region {} east {topic} --if-drained", route.west);
     assert!(route.shell.run(&clean_up, 4).concat().contains("east lacks its messages"));
     route.sync(" --policies");

@@ -1,11 +1,12 @@
 //! Reports the applications that use the source after a switch, also without a subscription sync.
 
 use std::convert::Infallible;
+use std::time::Duration;
 
 use georepl_replicator::pulsar::__private::Records;
 use georepl_replicator::pulsar::{PulsarCursor, PulsarRemote, PulsarSource};
 use georepl_replicator::source::LogSource;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::error::Error;
 use crate::manager::job::Job;
@@ -14,6 +15,7 @@ use crate::source::pulsar::Notes;
 
 /// Every so many polls the remote is asked although no entry was sent.
 const POLLS_PER_CHECK: u32 = 6;
+const LAST_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy)]
 pub(super) struct ActivityWatch<'a> {
@@ -45,6 +47,13 @@ impl ActivityWatch<'_> {
                 (Some(_), Some(_)) => {}
             }
             self.job.replication.update_pulsar(|it| it.activity = warning);
+        }
+    }
+
+    /// An operator stops the replication right after GO, and `status` needs to know of that.
+    pub(super) async fn stop(self, cursor: &PulsarCursor) {
+        if self.job.replication.is_stop_requested() {
+            let _ = timeout(LAST_CHECK_TIMEOUT, self.check(cursor)).await;
         }
     }
 

@@ -225,6 +225,10 @@ impl Following for Running<'_> {
         }
         self.metadata.finish(cursor).await
     }
+
+    async fn stop(&mut self, cursor: &PulsarCursor) {
+        self.activity.stop(cursor).await;
+    }
 }
 
 impl Running<'_> {
