@@ -1,5 +1,7 @@
 //! Describes a replication's state.
 
+use std::time::Duration;
+
 use georepl_replicator::Reason as Stall;
 use georepl_replicator::metrics::ReplicationState;
 
@@ -30,8 +32,30 @@ impl Replication {
             _ => (false, state.last.quarantine),
         };
         let names = (self.0.topic.clone(), self.0.remote.clone());
-        let snapshot = Snapshot::of(names, state.assess(self.link()), size);
+        let mut found = state.assess(self.link());
+        // A replicator notices a silent source only when its connection times out.
+        if found.state == ReplicationState::Replicating
+            && size.entries == 0
+            && !size.oldest_age.is_zero()
+        {
+            found = self.assess_silence(size.oldest_age);
+        }
+        let snapshot = Snapshot::of(names, found, size);
         Snapshot { connected, quarantine, counters: state.counters(), ..snapshot }
+    }
+
+    fn assess_silence(&self, since: Duration) -> Assessment {
+        let subject =
+            Subject { topic: self.topic(), remote: self.remote(), address: None, has_rules: false };
+        let reason = Reason::SourceUnavailable;
+        let finding = reason.finding(
+            "the source does not respond to the poll of the topic, so its backlog is unknown",
+        );
+        assess(
+            subject,
+            &ReplicationRecord::default(),
+            Some(&Activity::Waiting { reason, since, finding }),
+        )
     }
 
     pub(crate) fn assessment(&self) -> Assessment {

@@ -52,6 +52,7 @@ fn silent_source_and_missing_shard_are_not_healthy() {
         reaches(name, |it| it > 15.0);
     }
     assert_eq!(daemon.http().send("GET /readyz").status, 200);
+    until("the status page", || (daemon.replications()[0]["state"] == "retrying").then_some(()));
     link.restore();
     for name in AGES {
         reaches(name, |it| it < 6.0);
