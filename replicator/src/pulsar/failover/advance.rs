@@ -19,6 +19,9 @@ pub(super) struct Watch {
     /// Until this time, only georepl has asked the remote for messages.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) own_flow_ms: Option<u64>,
+    /// When an advance was last carried without the counters. Earlier acknowledgements explain no later one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    carried_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     source: Option<Counters>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -105,7 +108,7 @@ impl Watch {
     }
 
     /// `None` if the remote has had no consumer of its own, so that any advance is carried.
-    pub(super) fn on_remote(&mut self, remote: Remote) -> Option<Use> {
+    pub(super) fn on_remote(&mut self, remote: Remote, now_ms: u64) -> Option<Use> {
         let was_read = remote.flow_ms > self.own_flow_ms.unwrap_or(0);
         // An unload hides the consumer, so only a reset ends its hold.
         let is_still_held = self.hold.is_some_and(|hold| {
@@ -119,7 +122,7 @@ impl Watch {
             return Some(Use::Consumed);
         }
         if !was_read {
-            *self = Self::since(self.own_flow_ms);
+            *self = Self { carried_ms: Some(now_ms), ..Self::since(self.own_flow_ms) };
         }
         was_read.then_some(Use::Read)
     }
@@ -187,7 +190,8 @@ impl Watch {
         let before = self.source.filter(|it| now.continue_from(it));
         let delivered = now.delivered - before.map_or(0, |it| it.delivered);
         let read = self.source.map_or(judged, |it| it.read.place());
-        let has_acked = now.advanced_ms > before.map_or(remote.flow_ms, |it| it.advanced_ms);
+        let since_ms = remote.flow_ms.max(self.carried_ms.unwrap_or(0));
+        let has_acked = now.advanced_ms > before.map_or(since_ms, |it| it.advanced_ms);
         let has_expired = now.expired > before.map_or(0, |it| it.expired)
             && !(source.is_two_way && delivered > 0);
         Some(if has_acked && !has_expired && open(read..source.mark_delete) <= delivered {

@@ -112,12 +112,24 @@ fn move_back_repeats_no_stranded_message_that_the_remote_has_consumed_and_trimme
     route.trim_in("east", &topic);
     SHARED.java(format!("produce east {topic} --from 100"));
 
-    let back = |verb| {
-        route.shell.run(&format!("{verb} --from {} --to {} {topic}", route.east, route.west), 0)
-    };
-    back("replicate --subscriptions");
-    back("cutover");
+    route.shell.run(&route.back("replicate --subscriptions"), 0);
+    route.shell.run(&route.back("cutover"), 0);
     assert_eq!(route.deliveries("west", &topic, "app"), [100]);
+}
+
+#[test]
+fn sync_resumes_after_the_return_whatever_the_remotes_consumer_did_before() {
+    let route = Route::new(&SHARED);
+    let topic = route.with_backlog("t");
+    route.sync("");
+    route.fail_over("");
+    SHARED.java(format!("consume east {topic} app --count 2"));
+    SHARED.java(format!("admin east unload {topic}"));
+    route.shell.run(&route.back("replicate --subscriptions"), 0);
+    route.shell.run(&route.back("cutover"), 0);
+    route.admin(format!("clear {topic} app"));
+    route.sync("");
+    assert_eq!(route.backlog("east", &topic), 0);
 }
 
 #[test]

@@ -12,7 +12,7 @@ impl Route<'_> {
     }
 
     /// A command from east to west.
-    fn back(&self, command: &str) -> String {
+    pub(super) fn back(&self, command: &str) -> String {
         format!("{command} --from {} --to {} --match {}/*", self.east, self.west, self.namespace)
     }
 

@@ -69,7 +69,7 @@ impl World {
             mark_delete: place(self.remote),
             is_at_start: self.remote == 0,
         };
-        if let Some(remote_use) = self.watch.on_remote(remote) {
+        if let Some(remote_use) = self.watch.on_remote(remote, self.history.len() as u64) {
             let Self { ledger, advanced_ms, expired, delivered, .. } = *self;
             let at = End::at(place(self.source));
             let counters =
@@ -143,7 +143,7 @@ fn only_a_consumers_advance_follows_a_drill() {
 /// Every later release must read it.
 #[test]
 fn stored_form_is_stable() {
-    let stored = r#"{"own_flow_ms":5,"source":{"mark_delete":"3:9","read":"3:9","ledger":3,"advanced_ms":0,"expired":0,"delivered":0},"hold":{"end":"3:9","cause":"no-consumer","remote_use":"consumed","remote_mark_delete":"8:1","has_entries":true}}"#;
+    let stored = r#"{"own_flow_ms":5,"carried_ms":6,"source":{"mark_delete":"3:9","read":"3:9","ledger":3,"advanced_ms":0,"expired":0,"delivered":0},"hold":{"end":"3:9","cause":"no-consumer","remote_use":"consumed","remote_mark_delete":"8:1","has_entries":true}}"#;
     assert_eq!(
         serde_json::to_string(&serde_json::from_str::<Watch>(stored).unwrap()).unwrap(),
         stored

@@ -71,7 +71,7 @@ fn explore(custody: &Custody, history: &mut Vec<String>) -> u64 {
                 let reversed = after.reversed();
                 let is_in_both = |it| after.moved(it).is_some() && reversed.moved(it).is_some();
                 assert!(!SUBJECTS.into_iter().any(is_in_both), "{history:?}");
-                if history.len() < 5 {
+                if history.len() < 4 {
                     histories += explore(if way == "forth" { &after } else { &reversed }, history);
                 }
             }

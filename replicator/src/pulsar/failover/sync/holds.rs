@@ -15,6 +15,7 @@ use super::super::runs::entries_in;
 use super::super::subscriptions::Positions;
 use super::super::topic::Topic;
 use super::SubscriptionSync;
+use crate::message::unix_time_ms;
 use crate::pulsar::PulsarError;
 use crate::pulsar::client::admin::Reading;
 use crate::pulsar::client::ledgers::ORIGIN;
@@ -45,7 +46,13 @@ impl SubscriptionSync {
             }
             // With `lazyCursorRecovery`, the stats lack a subscription that has had no consumer.
             let stats = there.stats().await?.subscriptions.remove(name);
-            let left_ms = back.moved(Subject::Subscription(name)).map_or(0, |it| it.usage.flow_ms);
+            // What its consumers did there before they moved to the source does not count.
+            let left = back.moved(Subject::Subscription(name));
+            let left_ms = left.map_or(0, |it| it.usage.flow_ms);
+            let through = result
+                .through
+                .filter(|_| !result.has_moved)
+                .max(left.and_then(|it| Some(it.remote?.end.place())));
             let remote = Remote {
                 has_application: stats.as_ref().is_some_and(|it| it.has_application()),
                 flow_ms: stats
@@ -53,12 +60,12 @@ impl SubscriptionSync {
                     .map(|it| it.flow_ms)
                     .filter(|it| *it > left_ms)
                     .unwrap_or(0),
-                is_past_sync: result.through.is_some() && machine.acked_through() > result.through,
+                is_past_sync: through.is_some() && machine.acked_through() > through,
                 has_expired: stats.is_some_and(|it| it.expired > 0),
                 mark_delete: machine.acked().mark_delete,
                 is_at_start: view.ledgers.count(ORIGIN, machine.acked().mark_delete) == 0,
             };
-            let Some(remote_use) = result.watch.on_remote(remote) else { continue };
+            let Some(remote_use) = result.watch.on_remote(remote, unix_time_ms()) else { continue };
             let source = Source {
                 synced: result.through.unwrap_or(ORIGIN),
                 mark_delete: acked.mark_delete,
