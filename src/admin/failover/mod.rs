@@ -172,13 +172,15 @@ impl Failover {
         selected: &[Partition],
         warnings: &mut Vec<String>,
     ) -> Result<(), Error> {
-        let addresses =
-            Vec::from_iter(selected.iter().filter_map(|it| it.found()?.replicator.as_ref()));
-        let Some(first) = addresses.first() else { return Ok(()) };
+        let connected =
+            selected.iter().filter_map(Partition::found).filter(|it| it.is_replicating).count();
+        if connected == 0 {
+            return Ok(());
+        }
         let alive = format!(
-            "a replication at {first} is connected to {}, so {} may be alive; if it is, georepl cutover moves the \
+            "a replication is connected to {}, so {} may be alive; if it is, georepl cutover moves the \
              applications without repeats",
-            counted(addresses.len(), "partition"),
+            counted(connected, "partition"),
             self.from
         );
         self.mode.guard(&alive)?;
@@ -209,7 +211,7 @@ impl Failover {
             Ok(time) => row.newest_copy_ms = *time,
             Err(error) => row.warnings.push(format!("cannot read its newest copy: {error}")),
         }
-        (row.backlogs, row.replicating) = (standby.backlogs(), standby.replicator.is_some());
+        (row.backlogs, row.replicating) = (standby.backlogs(), standby.is_replicating);
         if row.backlogs.is_empty() {
             row.warnings.push("it has no subscription, so a consumer starts at its initial position, by default the latest".into());
         }

@@ -2,6 +2,7 @@
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phrase {
+    AlreadyConnected,
     AlreadyExists,
     AutoUpdateDisabled,
     ConcurrentUpdate,
@@ -34,6 +35,7 @@ impl Phrase {
     /// In lower case.
     fn wordings(self) -> &'static [&'static str] {
         match self {
+            Self::AlreadyConnected => &["is already connected"],
             Self::AlreadyExists => &["already exists"],
             Self::AutoUpdateDisabled => &["auto updating is disabled"],
             Self::ConcurrentUpdate => &["badversion"],

@@ -12,6 +12,7 @@ use super::topic::Topic;
 use crate::message::{Facts, unix_time_ms};
 use crate::pulsar::client::admin::{COMPACTION_CURSOR, found};
 use crate::pulsar::client::ledgers::{Ledgers, ORIGIN};
+use crate::pulsar::remote::producer::has_replicator;
 use crate::pulsar::{PulsarError, PulsarRemote};
 use crate::verify::Provenance;
 
@@ -24,8 +25,8 @@ pub struct Standby {
     sender: String,
     record: Option<Arrival>,
     usages: Usages,
-    /// The address of the source's replicator, if that is connected.
-    pub replicator: Option<String>,
+    /// The source's replicator is connected.
+    pub is_replicating: bool,
     /// When the last copy was published, in Unix milliseconds. `None` if the last retained entries have none.
     pub newest_copy_ms: Result<Option<u64>, PulsarError>,
 }
@@ -38,7 +39,7 @@ impl Standby {
         sender: &str,
     ) -> Result<Option<Self>, PulsarError> {
         let topic = Topic::at_remote(remote, topic);
-        let Some(mut stats) = found(topic.stats().await)? else { return Ok(None) };
+        let Some(stats) = found(topic.stats().await)? else { return Ok(None) };
         let internals = topic.internal_stats().await?;
         let cursors = internals.cursors.iter().filter(|(name, _)| {
             *name != COMPACTION_CURSOR
@@ -51,7 +52,8 @@ impl Standby {
                 unix_time_ms(),
             ),
             record: topic.arrivals(&internals).await?.remove(sender),
-            replicator: stats.inbound.remove(sender),
+            is_replicating: stats.inbound.contains_key(sender)
+                || Box::pin(is_replicating(remote, &topic.name, sender)).await?,
             newest_copy_ms: Box::pin(newest_copy(&topic, &internals.ledgers, sender)).await,
             sender: sender.into(),
             topic,
@@ -69,9 +71,7 @@ impl Standby {
 
     /// Whether it shows that a cluster of that name has replicated to it.
     pub const fn knows_sender(&self) -> bool {
-        self.record.is_some()
-            || self.replicator.is_some()
-            || matches!(self.newest_copy_ms, Ok(Some(_)))
+        self.record.is_some() || self.is_replicating || matches!(self.newest_copy_ms, Ok(Some(_)))
     }
 
     /// Whether it has had its GO or its failover.
@@ -88,6 +88,15 @@ impl Standby {
             .store_arrival(&self.sender, Some(&after_failover(record, &self.usages)))
             .await?)
     }
+}
+
+async fn is_replicating(
+    remote: &PulsarRemote,
+    topic: &str,
+    sender: &str,
+) -> Result<bool, PulsarError> {
+    let (broker, name) = (remote.broker(topic).await?, remote.name(topic).await?);
+    has_replicator(&broker, &remote.cluster.options.replicator_prefix, topic, sender, &name).await
 }
 
 async fn newest_copy(

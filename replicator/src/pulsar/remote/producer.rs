@@ -9,6 +9,7 @@ use georepl_storage::Mailbox;
 use super::machine::{FIRST, Identity};
 use super::schemas::{self, schema_at};
 use crate::producer::Opening;
+use crate::pulsar::client::broker_text::Phrase;
 use crate::pulsar::client::cluster::Cluster;
 use crate::pulsar::client::connection::{Connection, Heard, PRODUCER, Seat};
 use crate::pulsar::client::error::PulsarError;
@@ -41,7 +42,7 @@ impl Producers {
         let Opening { source, session, incarnation, .. } = opening;
         // By the prefix a broker knows a replicator, and by what stands before the arrow its cluster. Deduplication is by the
         // whole name, so what is sent again on purpose needs another one.
-        let mut name = format!("{prefix}.{}-->{remote}", source.cluster);
+        let mut name = replicator_name(prefix, &source.cluster, remote);
         if *incarnation > FIRST {
             write!(name, ".{}", incarnation.0).expect("a string takes any text");
         }
@@ -89,6 +90,29 @@ pub(crate) async fn try_replicator(
     let (seat, _, schemas) = make(broker, &Arc::default(), request(topic, Some(name), 0)).await?;
     seat.leave().await?;
     Ok(schemas)
+}
+
+/// Whether a source's replicator is connected. The stats of Pulsar 4.0 show only that of a configured cluster, so this
+/// takes its name for a moment. It misses one whose name has changed with a seek.
+pub(crate) async fn has_replicator(
+    broker: &Arc<Connection>,
+    prefix: &str,
+    topic: &str,
+    source: &str,
+    remote: &str,
+) -> Result<bool, PulsarError> {
+    let request = request(topic, Some(replicator_name(prefix, source, remote)), 0);
+    match make(broker, &Arc::default(), request).await {
+        Ok((seat, ..)) => seat.leave().await.map(|()| false),
+        Err(error) if error.says(Phrase::AlreadyConnected) => Ok(true),
+        Err(error) if error.is_transient() => Err(error),
+        // The topic takes no replicator.
+        Err(_) => Ok(false),
+    }
+}
+
+fn replicator_name(prefix: &str, source: &str, remote: &str) -> String {
+    format!("{prefix}.{source}-->{remote}")
 }
 
 /// Makes a producer that sends nothing and closes it. Returns the name of the cluster, with which the name begins that a broker

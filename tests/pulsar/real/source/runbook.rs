@@ -95,6 +95,8 @@ fn follow_runbook(version: &str) {
     it.start_applications("west", 0);
     let daemon = it.start_daemon();
     it.await_standby();
+    it.await_traffic("east");
+    assert_eq!(route.bash(blocks::<1>("Fail over")[0]).output().unwrap().status.code(), Some(4));
     it.drill();
     assert!(it.ttl_in_east().is_null());
 
