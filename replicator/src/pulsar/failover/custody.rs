@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use super::arrival::{Arrival, Move, Usage};
 use crate::pulsar::client::acked::Acked;
-use crate::pulsar::client::ledgers::Ledgers;
+use crate::pulsar::client::ledgers::{Ledgers, ORIGIN};
 
 /// The records of both clusters, as one direction of replication sees them.
 #[derive(Clone, Debug, Default)]
@@ -69,6 +69,18 @@ impl Custody {
                 self.moved(Subject::Producers).filter(|it| it.is_failover() && is_latest(it))
             }),
         }
+    }
+
+    /// Whether it has failed over without its backlog, because no sync had given that to the remote. A consumer may
+    /// have created it there at the latest message.
+    pub(super) fn has_left_backlog(&self, name: &str) -> bool {
+        let has_failed_over =
+            self.moved(Subject::Subscription(name)).is_some_and(Move::is_failover);
+        self.forth.as_ref().is_some_and(|record| {
+            // A sync judges those that the remote had, once the source is back.
+            let is_judged = record.end.place() > ORIGIN || !record.moves.contains_key(name);
+            has_failed_over && is_judged && record.handed_over(name) == ORIGIN
+        })
     }
 
     /// The subscriptions that the record names, and that have [`moved`](Self::moved).

@@ -178,6 +178,9 @@ impl<'a> Moves<'a> {
                     has_stayed,
                     may_have_stayed,
                     is_growing,
+                    is_stranded: through.is_none()
+                        && self.custody.has_left_backlog(name)
+                        && self.positions.backlog(name) > 0,
                     ..Synced::default()
                 },
             );

@@ -52,6 +52,9 @@ pub struct Synced {
     /// It has moved ahead of the producers, and its backlog at the source has grown since.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_growing: bool,
+    /// It has failed over before its first sync, and has a backlog at the source.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_stranded: bool,
     #[serde(default, skip_serializing_if = "Watch::is_empty")]
     pub(super) watch: Watch,
 }
@@ -153,6 +156,12 @@ impl Synced {
                 "a consumer has stayed at the source after the switch; stop it, or call the switch off with georepl cutover --undo",
             );
         }
+        if self.is_stranded {
+            return Some(
+                "it was not synced before the failover, so a consumer at the remote may have started after its \
+                 backlog; reset it there and clear it at the source, or leave that backlog for the move back",
+            );
+        }
         if self.may_have_stayed {
             return Some(
                 "the source has acknowledged entries since the cut-over, and an unload hides whether a consumer has \
@@ -176,9 +185,19 @@ impl Synced {
 
     /// Forgets its move and its hold. The remote's consumers up to `time_ms` no longer count.
     pub(crate) fn resume(&mut self, time_ms: Option<u64>) {
-        (self.has_moved, self.has_stayed, self.may_have_stayed, self.is_growing) =
-            Default::default();
-        self.watch = Watch::since(time_ms);
+        let Self { through, ahead, missing, unmatched, problem, is_transient, is_two_way, .. } =
+            std::mem::take(self);
+        *self = Self {
+            through,
+            ahead,
+            missing,
+            unmatched,
+            problem,
+            is_transient,
+            is_two_way,
+            watch: Watch::since(time_ms),
+            ..Self::default()
+        };
     }
 
     /// A subscription that is synced up to this place.

@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 
 use georepl_cursor::{Place, Position};
 
+use super::custody::Custody;
 use super::foreign::Foreign;
 use super::machine::{Machine, Scanned, Side};
 use super::origin::TopicStart;
@@ -99,6 +100,8 @@ pub(super) struct Scans<'a> {
     pub(super) start: TopicStart,
     pub(super) remote_ledgers: &'a Ledgers,
     pub(super) remote_horizon: Place,
+    /// As the replication in the other direction sees it.
+    pub(super) back: Custody,
 }
 
 impl Scans<'_> {
@@ -218,8 +221,11 @@ impl Scans<'_> {
     }
 
     fn pass_on(&mut self, side: Side, entry: Scanned) -> ControlFlow<()> {
-        for machine in self.machines.values_mut() {
-            machine.on_entry(side, entry, self.remote_ledgers);
+        for (name, machine) in self.machines.iter_mut() {
+            // Its position at the source does not show that it has had the remote's messages.
+            let origin =
+                entry.origin.filter(|_| side == Side::Remote || !self.back.has_left_backlog(name));
+            machine.on_entry(side, Scanned { origin, ..entry }, self.remote_ledgers);
         }
         match self.next(side) {
             Some(_) => ControlFlow::Continue(()),

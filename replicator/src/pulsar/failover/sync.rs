@@ -20,11 +20,11 @@ pub use self::purpose::Purpose;
 use super::audit::{self, Audit, Sides};
 use super::batches::{Applications, Inspection};
 use super::clients::Clients;
-use super::custody::Subject;
+use super::custody::{Custody, Subject};
 use super::foreign::FirstSync;
 use super::last_sync::{LastSync, RemoteView};
 use super::machine::{Acked, Acks, Machine, Side};
-use super::moves::Inherited;
+use super::moves::{Inherited, Moves};
 use super::records::Records;
 use super::report::{Failover, Synced};
 use super::runs::entries_in;
@@ -355,6 +355,14 @@ impl SubscriptionSync {
         self.last_sync().exceeded_limits().await
     }
 
+    /// As of the last refresh.
+    fn custody(&self, positions: &Positions) -> Custody {
+        let (Some((source, remote_name)), Some(view)) = (&self.echoes, &self.latest) else {
+            return Custody::default();
+        };
+        Moves::new(source, positions, remote_name, view.arrival.as_ref()).custody
+    }
+
     /// `None` in a restore.
     fn records(&self) -> Option<Records> {
         let (source, remote_name) = self.echoes.clone()?;
@@ -471,6 +479,7 @@ impl SubscriptionSync {
             self.created_ms = Some(self.remote.created_ms().await?);
         }
         let mut scans = Scans {
+            back: self.custody(positions).reversed(),
             machines: &mut self.machines,
             found: &mut self.found,
             source: self.echoes.as_ref().map(|(source, _)| source),

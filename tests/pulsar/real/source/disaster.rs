@@ -161,3 +161,19 @@ fn only_a_consumers_advance_reaches_a_subscription_that_was_used_without_a_failo
     route.sync("");
     assert_eq!(route.backlog("east", &used), 0);
 }
+
+#[test]
+fn return_keeps_the_backlog_of_a_subscription_that_no_sync_had_reached() {
+    let route = Route::new(&SHARED);
+    let topic = route.with_backlog("t");
+    route.sync("");
+    route.admin(format!("subscribe {topic} late"));
+    route.fail_over("");
+    SHARED.java(format!("admin east subscribe {topic} late"));
+    SHARED.java(format!("admin east clear {topic} late"));
+    assert!(route.sync("").contains("not synced before the failover"));
+    route.shell.run(&route.back("replicate --subscriptions"), 0);
+    route.shell.run(&route.back("cutover"), 1);
+    route.shell.run(&route.back("cutover --accept would-repeat"), 0);
+    assert_eq!(route.deliveries("west", &topic, "late"), [0, 1, 2]);
+}

@@ -1,7 +1,6 @@
 //! Runs every short sequence of commands in both directions, each with and without its second write.
 
 use super::*;
-use crate::pulsar::client::ledgers::ORIGIN;
 
 const SUBJECTS: [Subject<'_>; 3] =
     [Subject::Producers, Subject::Subscription("first"), Subject::Subscription("last")];

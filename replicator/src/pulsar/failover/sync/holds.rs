@@ -9,7 +9,6 @@ use super::super::advance::{Counters, Remote, Source};
 use super::super::arrival::End;
 use super::super::custody::Subject;
 use super::super::machine::Machine;
-use super::super::moves::Moves;
 use super::super::report::Synced;
 use super::super::runs::entries_in;
 use super::super::subscriptions::Positions;
@@ -28,11 +27,10 @@ impl SubscriptionSync {
         positions: &Positions,
         synced: &mut BTreeMap<String, Synced>,
     ) -> Result<(), PulsarError> {
-        let (Some((source, remote_name)), Some(view)) = (&self.echoes, &self.latest) else {
+        let (Some((source, _)), Some(view)) = (&self.echoes, &self.latest) else {
             return Ok(());
         };
-        let back =
-            Moves::new(source, positions, remote_name, view.arrival.as_ref()).custody.reversed();
+        let back = self.custody(positions).reversed();
         let (here, there) =
             (source.using(&Reading::default()), self.remote.using(&Reading::default()));
         for (name, result) in synced {
