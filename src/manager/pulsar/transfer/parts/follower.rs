@@ -85,7 +85,7 @@ impl<'a> Follower<'a> {
     pub(super) async fn run(&mut self, cursor: &PulsarCursor) -> Infallible {
         let mut logged = None;
         let mut ahead = None;
-        let mut polls = 0;
+        let (mut polls, mut switch) = (0, 0);
         sleep(FIRST_DELAY).await;
         let mut positions = self.subscriptions.positions().await;
         loop {
@@ -120,7 +120,9 @@ impl<'a> Follower<'a> {
             });
             logged = failure;
             polls = (polls + 1) % POLLS_PER_CHECK;
-            if polls == 0 {
+            // A switch changes only the remote.
+            let number = Notes::of(cursor).await.after_switch.number;
+            if std::mem::replace(&mut switch, number) != number || polls == 0 {
                 self.passed_on = None;
             }
             positions = self.subscriptions.surveyed(cursor).await;
