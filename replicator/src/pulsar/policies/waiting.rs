@@ -57,14 +57,12 @@ impl Waiting {
                 .and_then(|it| it.get(name))
                 .is_some_and(|it| waits(name, it));
             match (claim, settings.get(name)) {
-                // An undo was interrupted after its write.
-                (_, None) => is_listed,
                 (Claim::Copied(it), Some(value)) => {
                     *it == digest(value) && waits(name, value) && (is_listed || !has_list)
                 }
                 // A replication has seen the release before its record.
                 (Claim::Found(it), Some(value)) => *it == digest(value) && is_listed,
-                (Claim::Orphaned(_), _) => false,
+                (Claim::Orphaned(_), _) | (_, None) => false,
             }
         };
         self.state.claims(&record).into_iter().filter(is_released).map(|it| it.0).collect()
@@ -75,24 +73,26 @@ impl Waiting {
         let Self { policies, resource, key, state } = self;
         let mut removed = state.with_defaults(|_, _| false);
         removed.retain(|name, _| names.contains(name));
+        // This one cannot be removed.
+        let harmless = |name: &str| (name == AUTO_UPDATE).then_some(&Value::Bool(true));
+        // The claims then end with the values, whenever a sync reads them or this is interrupted.
+        let mut record = state.provenance(key);
         for (name, value) in &removed {
-            // This one cannot be removed.
-            let harmless = (name == AUTO_UPDATE).then_some(&Value::Bool(true));
-            policies.write(resource, name, (Some(value), harmless)).await?;
+            record.claims.remove(name);
+            record.writing.insert(
+                name.clone(),
+                harmless(name).into_iter().chain([value]).map(digest).collect(),
+            );
+        }
+        policies.store(resource, key, &record).await?;
+        for (name, value) in &removed {
+            policies.write(resource, name, (Some(value), harmless(name))).await?;
         }
         // A sync that still saw a value would claim it, and then take its absence for an operator's wish.
         for delay in PROPAGATION.delays().take(PROPAGATION_POLLS) {
             let now = policies.state(resource, false, None).await?.unwrap_or_default();
             if removed.iter().all(|(name, value)| now.settings.get(name) != Some(value)) {
-                let mut record = now.provenance(key);
-                record.claims.retain(|name, _| !names.contains(name));
-                // What stands for no value is georepl's too.
-                let left =
-                    removed.keys().filter_map(|name| Some((name.clone(), now.settings.get(name)?)));
-                record
-                    .claims
-                    .extend(left.map(|(name, value)| (name, Claim::Copied(digest(value)))));
-                return policies.store(resource, key, &record).await;
+                return Ok(());
             }
             sleep(delay).await;
         }
