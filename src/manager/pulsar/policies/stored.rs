@@ -15,8 +15,9 @@ use crate::manager::Retries;
 use crate::manager::remote::Remote;
 
 const CONCURRENT_RESOURCES: usize = 16;
-const NOT_STORED: &str = "unknown, because no replication with --policies has stored them; set the TTL, the backlog \
-    quotas and the rate limits at the remote yourself";
+const NOT_STORED: &str = "unknown, so set the TTL, the backlog quotas and the rate limits at the remote yourself; \
+    the replication lacks --policies, or is older than 0.1.4; upgrade such a one before the source returns, \
+    because it can ignore the failover and empty the remote's backlogs";
 
 impl<'a> PolicySync<'a> {
     /// For a source that is gone. The `standbys` are its partitions that stay there.

@@ -54,7 +54,7 @@ fn expected(command: Command, before: &Custody) -> [bool; 3] {
 
 fn explore(custody: &Custody, history: &mut Vec<String>) -> u64 {
     use Command::*;
-    let mut histories = 1;
+    let mut histories = 0;
     for (way, before) in [("forth", custody.clone()), ("back", custody.reversed())] {
         for command in [Go, GoEarly, Failover, Undo, UndoEarly] {
             history.push(format!("{command:?} {way}"));
@@ -70,6 +70,7 @@ fn explore(custody: &Custody, history: &mut Vec<String>) -> u64 {
                 let reversed = after.reversed();
                 let is_in_both = |it| after.moved(it).is_some() && reversed.moved(it).is_some();
                 assert!(!SUBJECTS.into_iter().any(is_in_both), "{history:?}");
+                histories += 1;
                 if history.len() < 4 {
                     histories += explore(if way == "forth" { &after } else { &reversed }, history);
                 }
@@ -99,7 +100,7 @@ fn failover_keeps_the_remotes_usage_until_a_move_back() {
     assert_eq!(since(&run(Command::Failover, &returned, 500)), [500; 3]);
 }
 
-/// Every later release must read it. Release 0.1.3 ends its sync by the `moves`.
+/// Every later release must read it.
 #[test]
 fn stored_failover_is_stable() {
     let stored = r#"{"format":1,"topic":"t","created_ms":0,"end":"0:-1","subscriptions":{"first":null},"copies_end":"0:-1","moves":{"first":{"number":7,"is_early":false,"end":"0:-1","backlog":9223372036854775807,"flow_ms":7,"remote":{"end":"0:-1","backlog":0,"flow_ms":7}}},"switch":{"number":7,"is_early":false,"end":"0:-1","backlog":9223372036854775807,"flow_ms":7,"remote":{"end":"0:-1","backlog":0,"flow_ms":7}}}"#;
