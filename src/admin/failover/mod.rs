@@ -2,7 +2,7 @@
 
 mod report;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::FutureExt;
 use georepl_replicator::pulsar::__private::Standby;
@@ -135,29 +135,30 @@ impl Failover {
         let with_copies =
             selected.iter().filter(|it| it.found().is_some_and(Standby::knows_sender));
         let mut known = BTreeSet::from_iter(with_copies.map(|it| namespace(&it.topic)));
-        let mut unknown = BTreeSet::new();
+        let (mut unknown, mut unread) = (BTreeSet::new(), BTreeMap::new());
         let policies = PolicySync::without_source(from, &[], self.remote.clone(), false);
         for Partition { topic, .. } in selected.iter() {
             let name = namespace(topic);
-            if !known.contains(&name) && !unknown.contains(&name) {
-                let has_policies = Retries::run(|| policies.has_reached(topic)).await?;
-                if has_policies {
-                    known.insert(name)
-                } else {
-                    unknown.insert(name)
-                };
+            if known.contains(&name) || unknown.contains(&name) || unread.contains_key(&name) {
+                continue;
+            }
+            match Retries::run(|| policies.has_reached(topic)).await {
+                Ok(true) => drop(known.insert(name)),
+                Ok(false) => drop(unknown.insert(name)),
+                // It must not hold up the other namespaces. The release of its policies reports it.
+                Err(error) => drop(unread.insert(name, error)),
             }
         }
         if known.is_empty() && (self.is_name_typed || self.patterns.is_empty()) {
-            let unread = selected.iter().find_map(|it| it.standby.as_ref().err().cloned());
-            return Err(unread.unwrap_or_else(|| Error::new(ErrorKind::NotFound, format!(
+            let failures = selected.iter().filter_map(|it| it.standby.as_ref().err().cloned());
+            return Err(failures.chain(unread.into_values()).next().unwrap_or_else(|| Error::new(ErrorKind::NotFound, format!(
                 "{to} shows no copy and no policy of a cluster {from}; check that name; if {to} has trimmed all copies, \
                  select the topics, and give --from the replication's source address, which is not contacted"
             ))));
         }
         let mut effect = "";
         if self.patterns.is_empty() {
-            selected.retain(|it| it.standby.is_err() || known.contains(&namespace(&it.topic)));
+            selected.retain(|it| it.standby.is_err() || !unknown.contains(&namespace(&it.topic)));
             effect = ", so it is left out; --match selects it";
         }
         warnings.extend(
