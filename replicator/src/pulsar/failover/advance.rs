@@ -22,6 +22,9 @@ pub(super) struct Watch {
     /// When an advance was last carried without the counters. Earlier acknowledgements explain no later one.
     #[serde(skip_serializing_if = "Option::is_none")]
     carried_ms: Option<u64>,
+    /// The remote's position, from when it was [`Use::Consumed`] until a reset there or a consumer at the source.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    consumed: Option<End>,
     #[serde(skip_serializing_if = "Option::is_none")]
     source: Option<Counters>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -46,7 +49,6 @@ pub(super) struct Hold {
     end: End,
     cause: Cause,
     pub(super) remote_use: Use,
-    remote_mark_delete: End,
     /// The remote has copies that it protects.
     pub(super) has_entries: bool,
 }
@@ -110,15 +112,13 @@ impl Watch {
     /// `None` if the remote has had no consumer of its own, so that any advance is carried.
     pub(super) fn on_remote(&mut self, remote: Remote, now_ms: u64) -> Option<Use> {
         let was_read = remote.flow_ms > self.own_flow_ms.unwrap_or(0);
-        // An unload hides the consumer, so only a reset ends its hold.
-        let is_still_held = self.hold.is_some_and(|hold| {
-            let held = hold.remote_mark_delete.place();
-            let is_reset =
-                remote.mark_delete < held || (remote.mark_delete == held && remote.is_at_start);
-            hold.remote_use == Use::Consumed && !is_reset
-        });
+        // An unload hides the consumer.
+        self.consumed.take_if(|it| remote.is_at_start && remote.mark_delete < it.place());
         let has_acked = remote.is_past_sync && (was_read || !remote.has_expired);
-        if remote.has_application || has_acked || is_still_held {
+        if remote.has_application || has_acked || self.consumed.is_some() {
+            if !remote.is_at_start {
+                self.consumed = Some(End::at(remote.mark_delete));
+            }
             return Some(Use::Consumed);
         }
         if !was_read {
@@ -146,8 +146,7 @@ impl Watch {
                 end: End::at(source.mark_delete),
                 cause: earlier.map_or(cause, |it| it.cause.max(cause)),
                 remote_use,
-                remote_mark_delete: earlier
-                    .map_or_else(|| End::at(remote.mark_delete), |it| it.remote_mark_delete),
+
                 has_entries: true,
             }),
         };
@@ -163,6 +162,8 @@ impl Watch {
                 ..hold
             })
         });
+
+        self.consumed.take_if(|_| cause == Some(Cause::Consumer) && self.hold.is_none());
 
         // A consumer's later acknowledgements are in the counters already. Anything else is for the next sync.
         let mut counters = source.counters;

@@ -133,6 +133,7 @@ fn only_a_consumers_advance_follows_a_drill() {
         (&[Consume, Unload, Sync, Consume, Sync], 3),
         (&[Skip, Sync, ConsumeAtRemote, Consume, Sync], 3),
         (&[UnloadRemote, Skip, Sync], 2),
+        (&[ConsumeAtRemote, Expire, Sync, UnloadRemote, Expire, Sync], 2),
     ] {
         let world =
             drill.iter().chain(later).try_fold(World::default(), |world, it| world.step(*it));
@@ -143,7 +144,7 @@ fn only_a_consumers_advance_follows_a_drill() {
 /// Every later release must read it.
 #[test]
 fn stored_form_is_stable() {
-    let stored = r#"{"own_flow_ms":5,"carried_ms":6,"source":{"mark_delete":"3:9","read":"3:9","ledger":3,"advanced_ms":0,"expired":0,"delivered":0},"hold":{"end":"3:9","cause":"no-consumer","remote_use":"consumed","remote_mark_delete":"8:1","has_entries":true}}"#;
+    let stored = r#"{"own_flow_ms":5,"carried_ms":6,"consumed":"8:1","source":{"mark_delete":"3:9","read":"3:9","ledger":3,"advanced_ms":0,"expired":0,"delivered":0},"hold":{"end":"3:9","cause":"no-consumer","remote_use":"consumed","has_entries":true}}"#;
     assert_eq!(
         serde_json::to_string(&serde_json::from_str::<Watch>(stored).unwrap()).unwrap(),
         stored
