@@ -65,7 +65,11 @@ impl Failover {
         };
         report.partitions = self.listing.for_topics(&names, record).await?;
         report.newest_copy_ms = report.partitions.iter().filter_map(|it| it.newest_copy_ms).max();
-        Box::pin(self.release_policies(&mut report, &neighbours)).await?;
+        let standbys = self.standbys(&report, &neighbours).await?;
+        if self.mode.applies() {
+            self.include_late_topics(&selected, &standbys, &mut report.partitions).await;
+        }
+        Box::pin(self.release_policies(&mut report, &standbys)).await?;
         report.complete = report.partitions.iter().all(|it| it.error.is_none())
             && report.policies.iter().all(|it| it.outcome != PolicyOutcome::Failed);
         Ok(report)
@@ -223,21 +227,49 @@ impl Failover {
         row
     }
 
-    async fn release_policies(
+    /// The partitions of the selected namespaces that the source still controls.
+    async fn standbys(
         &self,
-        report: &mut FailoverReport,
+        report: &FailoverReport,
         neighbours: &[String],
-    ) -> Result<(), Error> {
-        let (mut recorded, mut standbys) = (Vec::new(), Vec::new());
-        for it in &report.partitions {
-            if it.error.is_none() { &mut recorded } else { &mut standbys }.push(it.topic.clone());
-        }
+    ) -> Result<Vec<String>, Error> {
+        let failed = report.partitions.iter().filter(|it| it.error.is_some());
+        let mut standbys = Vec::from_iter(failed.map(|it| it.topic.clone()));
         let stays = |it: &Partition| {
             it.standby.is_err()
                 || it.found().is_some_and(|it| it.knows_sender() && !it.is_switched())
         };
         standbys.extend(self.read(neighbours).await?.into_iter().filter(stays).map(|it| it.topic));
 
+        Ok(standbys)
+    }
+
+    /// For each namespace that has failed over as a whole.
+    async fn include_late_topics(
+        &self,
+        selected: &[Partition],
+        standbys: &[String],
+        rows: &mut [FailoverPartition],
+    ) {
+        let mut done = BTreeSet::from_iter(standbys.iter().map(|it| namespace(it)));
+        for (partition, row) in selected.iter().zip(rows) {
+            if let Some(standby) = partition.found()
+                && done.insert(namespace(&partition.topic))
+            {
+                let included = Retries::run(|| standby.include_late_topics(&partition.topic)).await;
+                row.error =
+                    included.err().map(|it| it.context("cannot mark its namespace").to_string());
+            }
+        }
+    }
+
+    async fn release_policies(
+        &self,
+        report: &mut FailoverReport,
+        standbys: &[String],
+    ) -> Result<(), Error> {
+        let topics = report.partitions.iter().map(|it| it.topic.clone());
+        let recorded = Vec::from_iter(topics.filter(|it| !standbys.contains(it)));
         let cluster = self
             .listing
             .source()
@@ -250,7 +282,7 @@ impl Failover {
 
         let sync = PolicySync::without_source(
             &self.from,
-            &standbys,
+            standbys,
             self.remote.clone(),
             self.mode.applies(),
         );

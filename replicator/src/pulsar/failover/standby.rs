@@ -6,6 +6,7 @@ use std::ops::ControlFlow;
 use super::arrival::Arrival;
 use super::clients::is_carried;
 use super::custody::{Custody, Subject, Usages, after_failover};
+use super::late_topic::name_in_namespace;
 use super::machine::Scanned;
 use super::origin::TopicStart;
 use super::topic::Topic;
@@ -78,6 +79,11 @@ impl Standby {
     pub fn is_switched(&self) -> bool {
         let custody = Custody { forth: self.record.clone(), back: None };
         custody.moved(Subject::Producers).is_some_and(|it| !it.has_returned)
+    }
+
+    /// Makes the topics that arrive in its namespace later follow its failover.
+    pub async fn include_late_topics(&self, original: &str) -> Result<(), PulsarError> {
+        name_in_namespace(&self.topic, &self.sender, original).await
     }
 
     /// Records that its applications live here. `original` is its name at the source.

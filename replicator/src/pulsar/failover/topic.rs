@@ -61,12 +61,12 @@ impl Topic {
     /// `None` unless this is a later partition.
     pub(super) fn first_partition(&self) -> Option<Self> {
         let (topic, 1..) = partition_of(&self.name)? else { return None };
-        Some(Self {
-            cluster: self.cluster.clone(),
-            name: format!("{topic}-partition-0"),
-            bookies: None,
-            reading: None,
-        })
+        Some(self.other(format!("{topic}-partition-0")))
+    }
+
+    /// In the same cluster.
+    pub(super) fn other(&self, name: String) -> Self {
+        Self { cluster: self.cluster.clone(), name, bookies: None, reading: None }
     }
 
     pub(super) fn admin(&self) -> Admin<'_> {

@@ -177,3 +177,23 @@ fn return_keeps_the_backlog_of_a_subscription_that_no_sync_had_reached() {
     route.shell.run(&route.back("cutover --accept would-repeat"), 0);
     assert_eq!(route.deliveries("west", &topic, "late"), [0, 1, 2]);
 }
+
+#[test]
+fn topic_that_the_remote_lacked_joins_the_failover_until_that_is_called_off() {
+    let route = Route::new(&SHARED);
+    route.with_backlog("t");
+    route.sync("");
+    let late = route.with_backlog("late");
+    route.fail_over("");
+    route.sync("");
+    route.status(0);
+    route.admin(format!("clear {late} app"));
+    route.sync("");
+    assert_eq!(route.backlog("east", &late), 3);
+
+    route.cutover(" --undo", 0);
+    let later = route.with_backlog("later");
+    route.consume(&later, "app --count 2");
+    route.sync("");
+    assert_eq!(route.backlog("east", &later), 1);
+}

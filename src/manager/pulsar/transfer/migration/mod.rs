@@ -11,6 +11,7 @@ use std::convert::Infallible;
 use async_trait::async_trait;
 use georepl_cursor::{Place, StartAt};
 use georepl_replicator::Source;
+use georepl_replicator::pulsar::__private::Records;
 use georepl_replicator::pulsar::failover::{Compaction, Positions, SubscriptionSync};
 use georepl_replicator::pulsar::source::Omissions;
 use georepl_replicator::pulsar::{PulsarCursor, PulsarRemote, PulsarSource, partition_of};
@@ -118,6 +119,10 @@ impl PulsarTransfer for Migration<'_> {
                 target::create_topic(job).await?;
                 let positions = follower.positions(cursor).await?;
                 self.create_subscriptions(&positions).await?;
+                if !positions.mark_deletes.is_empty() && positions.published.is_none() {
+                    let records = Records::new(source, topic, client, &job.remote_topic(), remote);
+                    Box::pin(records.join_failover(&positions)).await?;
+                }
                 mirror.plan(&positions, cursor).await
             };
             defer_problem(job, prepared.await)?;

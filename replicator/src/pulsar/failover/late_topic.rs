@@ -1,0 +1,99 @@
+//! Gives a topic the failover of its namespace, if the remote lacked it on that day.
+//!
+//! The namespace only names one partition that has failed over. That one's records say whether this still holds.
+
+use hyper::Method;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::arrival::{Arrival, End};
+use super::custody::{Subject, Usages, after_failover};
+use super::records::Records;
+use super::subscriptions::Positions;
+use super::topic::Topic;
+use crate::pulsar::PulsarError;
+use crate::pulsar::client::address::topic_parts;
+use crate::pulsar::client::admin::offered;
+use crate::pulsar::client::ledgers::ORIGIN;
+
+/// The source's name follows it.
+const PROPERTY: &str = "georepl.failed-over-with.";
+
+/// A partition's names at the source and at the remote.
+#[derive(Serialize, Deserialize)]
+struct Sibling {
+    topic: String,
+    remote_topic: String,
+}
+
+fn namespace_properties(topic: &Topic) -> Result<String, PulsarError> {
+    Ok(format!("namespaces/{}/properties", topic_parts(&topic.name)?[..2].join("/")))
+}
+
+/// `original` is the partition's name at the source.
+pub(super) async fn name_in_namespace(
+    remote: &Topic,
+    sender: &str,
+    original: &str,
+) -> Result<(), PulsarError> {
+    let sibling = json!(Sibling { topic: original.into(), remote_topic: remote.name.clone() });
+    let body = json!({ format!("{PROPERTY}{sender}"): sibling.to_string() });
+    remote.admin().call(Method::PUT, &namespace_properties(remote)?, &body).await?;
+    Ok(())
+}
+
+impl Records {
+    /// Call it before the first copy, once the remote has the subscriptions of these `positions`.
+    pub async fn join_failover(&self, positions: &Positions) -> Result<(), PulsarError> {
+        let Some(sibling) = self.sibling().await? else { return Ok(()) };
+        let failover =
+            sibling.read().await?.moved(Subject::Producers).filter(|it| it.is_failover());
+        let (Some(failover), None) = (failover, self.remote.arrival(&self.sender).await?) else {
+            return Ok(());
+        };
+        let stats = self.remote.internal_stats().await?;
+        let cursors = stats.cursors.iter().filter(|it| positions.acked.contains_key(it.0));
+        // Whatever the remote's topic has, it has got since the failover.
+        let mut usages = Usages::of(
+            &stats.ledgers,
+            cursors.map(|(name, it)| (name, &it.acked)),
+            failover.usage.flow_ms,
+        );
+        usages.producers.end = End::at(stats.ledgers.start());
+        let mut record = after_failover(Arrival::new(&self.source.name, 0), &usages);
+        // It must not outrank a move back that has already read the record.
+        record.moves.values_mut().chain(&mut record.switch).for_each(|it| it.number = 1);
+        if positions.skipped.is_none() {
+            // They will get every copy.
+            record.subscriptions.values_mut().for_each(|it| *it = Some(End::at(ORIGIN)));
+        }
+        Ok(self.remote.store_arrival(&self.sender, Some(&record)).await?)
+    }
+
+    /// A role that may not read the namespace could not write a record either.
+    async fn sibling(&self) -> Result<Option<Self>, PulsarError> {
+        let properties =
+            offered(self.remote.admin().get(&namespace_properties(&self.remote)?).await)?
+                .unwrap_or_default();
+        let stored = properties[format!("{PROPERTY}{}", self.sender)].as_str();
+        Ok(stored.and_then(|it| serde_json::from_str(it).ok()).map(|it: Sibling| Self {
+            source: self.source.other(it.topic),
+            remote: self.remote.other(it.remote_topic),
+            sender: self.sender.clone(),
+            remote_name: self.remote_name.clone(),
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Every later release must read it.
+    #[test]
+    fn stored_form_is_stable() {
+        let stored = r#"{"remote_topic":"persistent://c/d/t","topic":"persistent://a/b/t"}"#;
+        let Sibling { topic, remote_topic } = serde_json::from_str(stored).unwrap();
+        assert_eq!([topic, remote_topic], ["persistent://a/b/t", "persistent://c/d/t"]);
+    }
+}
