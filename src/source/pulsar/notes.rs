@@ -204,7 +204,8 @@ impl Notes {
     pub(crate) const fn describe_activity(&self) -> Option<&'static str> {
         match self.after_switch {
             Activity { has_client: true, .. } => Some(
-                "an application uses the source after the switch; stop it, or call the switch off with georepl cutover --undo",
+                "an application has used the source since the switch; stop it, or call the switch off with \
+                 georepl cutover --undo",
             ),
             Activity { has_messages: true, .. } => Some(
                 "the source has got messages since the switch, and only a running replication copies them; move their \

@@ -19,15 +19,13 @@ pub(crate) async fn note_go(
     source: &Arc<PulsarSource>,
     topic: &str,
     remote: &str,
+    go: Activity,
 ) -> Result<(), Error> {
     let cursor = match source.open(topic, remote, &CursorOptions::default()).await {
         Err(CursorError::Standby(_)) => return Ok(()),
         opened => opened?,
     };
-    Notes::update(&cursor, |notes| {
-        notes.after_switch = Activity { has_go: true, ..Activity::default() }
-    })
-    .await?;
+    Notes::update(&cursor, |notes| notes.after_switch = go).await?;
     Ok(cursor.close().await?)
 }
 
@@ -43,8 +41,10 @@ pub(super) async fn describe_activity(
         && anchor.notes.paused_for().is_none()
         && anchor.notes.stall().is_none();
     if anchor.notes.after_switch.has_go && !is_watched {
-        let clients = Subscriptions::of(source, topic).clients().await?.unwrap_or_default();
-        let has_consumer = clients.consumers.iter().any(|it| clients.subscriptions.contains(&it.0));
+        let mut subscriptions = Subscriptions::beside(source, topic, remote);
+        let clients = subscriptions.clients().await?.unwrap_or_default();
+        let usages = subscriptions.positions().await?.usage().into_values();
+        let has_consumer = anchor.notes.after_switch.was_consumed(usages);
         anchor.notes.after_switch.has_client = has_consumer || !clients.producers.is_empty();
         if first_unsent(source, topic, remote, &anchor).await?.is_some() {
             anchor.notes.after_switch.has_messages = true;

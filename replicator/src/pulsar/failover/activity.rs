@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 use georepl_cursor::{Place, Position};
 use serde::{Deserialize, Serialize};
 
+use super::arrival::Usage;
 use super::clients::Clients;
 use super::custody::Subject;
 use super::machine::Scanned;
@@ -19,12 +20,30 @@ use crate::pulsar::PulsarError;
 pub struct Activity {
     /// The remote had every message then, so that `status` can judge a backlog without a replication.
     pub has_go: bool,
+    /// When a consumer had last asked the source for messages then.
+    pub flow_ms: u64,
     /// The switch's number in the record.
     pub number: u64,
     /// It has got messages since.
     pub has_messages: bool,
     /// A producer is connected, or a consumer of a subscription that has moved.
     pub has_client: bool,
+}
+
+impl Activity {
+    /// Right after GO, with the usage of the source's subscriptions.
+    pub fn at_go(usages: impl Iterator<Item = Usage>) -> Self {
+        Self { has_go: true, flow_ms: last_flow_ms(usages), ..Self::default() }
+    }
+
+    /// Whether a consumer has asked for messages since. An unload hides that.
+    pub fn was_consumed(self, now: impl Iterator<Item = Usage>) -> bool {
+        last_flow_ms(now) > self.flow_ms
+    }
+}
+
+fn last_flow_ms(usages: impl Iterator<Item = Usage>) -> u64 {
+    usages.map(|it| it.flow_ms).max().unwrap_or(0)
 }
 
 impl Records {
@@ -56,6 +75,7 @@ impl Records {
         };
         Ok(Activity {
             has_go: !switch.is_failover(),
+            flow_ms: last_flow_ms(custody.listed().map(|(_, it)| it.usage)),
             number: switch.number,
             has_messages,
             has_client: !producers.is_empty() || consumers.iter().any(|it| has_moved(&it.0)),

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use georepl_replicator::pulsar::__private::{CutoverSync, Purpose, Reading, Readings, Tables};
+use georepl_replicator::pulsar::__private::{
+    Activity, CutoverSync, Purpose, Reading, Readings, Tables,
+};
 use georepl_replicator::pulsar::Threat;
 use georepl_replicator::pulsar::failover::{Compaction, Positions, Subscriptions};
 use georepl_replicator::pulsar::policies::Policies;
@@ -357,11 +359,13 @@ impl Partition<'_, '_> {
         let last = facts.rechecks().last().expect("the source was checked again");
         let is_early = run.request.scope == Scope::Consumers;
         run.sync(facts).record_go(settlement, &last.usage, is_early).await?;
+        let go = Activity::at_go(last.usage.values().copied());
         let is_unattended = facts.anchor().is_some_and(|it| !it.is_running);
         if is_unattended
             && !is_early
             && !run.request.mode.terminates()
-            && let Err(error) = Box::pin(note_go(run.source, &facts.topic, run.remote.name())).await
+            && let Err(error) =
+                Box::pin(note_go(run.source, &facts.topic, run.remote.name(), go)).await
         {
             tracing::warn!(target: NOTICES, topic = facts.topic, "status will not know of GO until a replication runs: {error}");
         }

@@ -87,7 +87,7 @@ fn namespace_is_migrated_and_moved_back() {
     );
     following.stop();
     DEFAULTS.java(format!("connect west {topic}"));
-    assert!(route.status(1).contains("uses the source after the switch"));
+    assert!(route.status(1).contains("has used the source since the switch"));
     DEFAULTS.java(format!("detach west {topic}"));
     until("the anchor to be free", || (route.why(&topic)["reason"] == "not-running").then_some(()));
     assert_eq!(DEFAULTS.numbers("east", &topic), Vec::from_iter(0..11));

@@ -75,6 +75,7 @@ fn consumer_that_an_unload_hides_at_the_source_is_no_go() {
     route.sync("");
     route.cutover("", 0);
     route.consume(&topic, "app --count 1");
+    assert!(route.status(1).contains("has used the source"));
     route.admin(format!("unload {topic}"));
     SHARED.java(format!("attach east {topic} app"));
     assert_eq!(route.blocked(""), ["unchecked"]);
