@@ -154,9 +154,16 @@ impl Undo<'_> {
             format!("the subscription {name} has moved in another stage, and stays at the remote")
         };
         let mut warnings = Vec::from_iter(plan.others.iter().map(other_stage));
-        if plan.has_moves && anchor.is_none_or(|it| it.owner.is_none()) {
-            warnings.push("no replication is running; start it to resume the sync".into());
-        }
+        let next = match anchor {
+            None => Some(
+                "it was cleaned up, so the next replicate reports a gap; accept that to continue after the copies",
+            ),
+            Some(anchor) => anchor
+                .owner
+                .is_none()
+                .then_some("no replication is connected; the sync resumes once one is"),
+        };
+        warnings.extend(next.filter(|_| plan.has_moves).map(Into::into));
         Ok((plan, warnings))
     }
 

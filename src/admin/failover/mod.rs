@@ -18,6 +18,11 @@ use crate::pattern::Pattern;
 use crate::source::Mode;
 use crate::source::pulsar::namespaces;
 
+const NO_SUBSCRIPTION: &str =
+    "it has no subscription, so a consumer starts at its initial position, by default the latest";
+const COMPACTED: &str = "it is compacted, and stranded values will replace newer ones when the source returns; \
+    publish the changed keys again then, or take it out of the replication before";
+
 pub struct Failover {
     /// The source's name.
     pub from: String,
@@ -95,7 +100,10 @@ impl Failover {
     async fn list(&self, warnings: &mut Vec<String>) -> Result<(Vec<String>, Vec<String>), Error> {
         let to = self.remote.name();
         let listed = self.listing.source().topics(&self.remote_patterns(), &|_| false).await;
-        let listed = listed.map_err(|it| it.context(&format!("cannot list the topics of {to}")))?;
+        let hint =
+            if self.patterns.is_empty() { ", which needs a superuser without --match" } else { "" };
+        let listed =
+            listed.map_err(|it| it.context(&format!("cannot list the topics of {to}{hint}")))?;
         let originals = BTreeSet::from_iter(listed.iter().filter_map(|it| self.original(it)));
         let (selected, mut others): (Vec<_>, Vec<_>) =
             originals.into_iter().partition(|it| self.selects(it));
@@ -218,8 +226,9 @@ impl Failover {
         }
         (row.backlogs, row.replicating) = (standby.backlogs(), standby.is_replicating);
         if row.backlogs.is_empty() {
-            row.warnings.push("it has no subscription, so a consumer starts at its initial position, by default the latest".into());
+            row.warnings.push(NO_SUBSCRIPTION.into());
         }
+        row.warnings.extend(standby.is_compacted.then(|| COMPACTED.into()));
         if self.mode.applies() {
             row.error =
                 Retries::run(|| standby.fail_over(topic)).await.err().map(|it| it.to_string());

@@ -28,6 +28,8 @@ pub struct Standby {
     usages: Usages,
     /// The source's replicator is connected.
     pub is_replicating: bool,
+    /// It keeps each key's last value.
+    pub is_compacted: bool,
     /// When the last copy was published, in Unix milliseconds. `None` if the last retained entries have none.
     pub newest_copy_ms: Result<Option<u64>, PulsarError>,
 }
@@ -56,6 +58,7 @@ impl Standby {
             is_replicating: stats.inbound.contains_key(sender)
                 || Box::pin(is_replicating(remote, &topic.name, sender)).await?,
             newest_copy_ms: Box::pin(newest_copy(&topic, &internals.ledgers, sender)).await,
+            is_compacted: internals.cursors.contains_key(COMPACTION_CURSOR),
             sender: sender.into(),
             topic,
         }))

@@ -96,7 +96,10 @@ fn failover_needs_consent_beside_a_replication_and_names_policies_that_it_cannot
     let _following = route.follow_subscriptions(&topic);
     route.arrive(&topic, 0..3);
     assert!(route.shell.run(&route.failover_line(""), 4).concat().contains("may be alive"));
-    assert_eq!(outcomes(&route.fail_over(" --yes")), json!({"policies": "unsupported"}));
+    SHARED.java(format!("admin east compact {topic}"));
+    let report = route.fail_over(" --yes");
+    assert_eq!(outcomes(&report), json!({"policies": "unsupported"}));
+    assert!(report.to_string().contains("will replace newer ones"), "{report}");
 }
 
 #[test]
