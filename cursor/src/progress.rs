@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use georepl_storage::{EntryId, LedgerId};
 
-use crate::position::Position;
+use crate::position::{Place, Position};
 
 /// The limit for a cursor's quarantined and discarded entries. Each adds about 40 bytes to every snapshot.
 pub const KEPT_MAX: usize = 1_000;
 
 /// The replicator state that a cursor stores with its mark-delete position. The cursor does not
-/// interpret it, but the topic retains the quarantined entries that it lists.
+/// interpret it, but the topic retains the quarantined entries and those that the remote has lost.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Progress {
     /// The incarnation. It rises when earlier positions are sent again on purpose, and is 0 before
@@ -123,6 +123,16 @@ impl Progress {
     pub fn note_published(&mut self, position: Position) {
         let published = Published { incarnation: self.incarnation, position };
         self.last_published = self.last_published.max(Some(published));
+    }
+
+    /// Where the acknowledged entries start that the remote lacks. The topic retains them.
+    pub(crate) fn first_lacking(&self) -> Option<Place> {
+        let lost = self.loss.map(|Loss { left }| match left {
+            Some(left) if left.incarnation == self.incarnation => Place::after(left.position),
+            // A later incarnation may have started anywhere.
+            _ => Place { ledger: LedgerId(0), entries: 0 },
+        });
+        self.kept.keys().next().copied().map(Place::before).into_iter().chain(lost).min()
     }
 
     /// Whether a released entry waits to be sent.

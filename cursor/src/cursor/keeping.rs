@@ -361,10 +361,8 @@ impl ManagedCursor {
 
     fn floor_of(&self, state: &State) -> Offset {
         let acknowledged = state.machine.mark_delete_offset();
-        let kept = state.machine.progress().kept.keys().next().copied();
-        kept.map_or(acknowledged, |at| {
-            let kept = self.ledger.with_chain(|chain| chain.locate(Place::before(at)).offset());
-            kept.min(acknowledged)
+        state.machine.progress().first_lacking().map_or(acknowledged, |place| {
+            self.ledger.with_chain(|chain| chain.locate(place).offset()).min(acknowledged)
         })
     }
 

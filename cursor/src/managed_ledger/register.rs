@@ -16,7 +16,7 @@ use super::error::ChangeError;
 use super::{Door, Inner, Intake, ManagedLedger, Refusal};
 use crate::chain::Chain;
 use crate::names::{OWN_CURSORS, decoded};
-use crate::position::{Offset, Place};
+use crate::position::Offset;
 use crate::progress::Progress;
 use crate::records::CursorRecord;
 use crate::stats::CursorInternalStats;
@@ -44,7 +44,7 @@ pub(super) struct Registration {
     cursor: Weak<dyn Registered>,
     /// The first entry that must stay in the topic for it, as far as is stored; none for a reader.
     floor: Option<Offset>,
-    /// The persisted mark-delete position. Quarantined entries may keep the floor below it.
+    /// The persisted mark-delete position. Quarantined or lost entries may keep the floor below it.
     mark_delete: Option<Offset>,
 }
 
@@ -113,8 +113,7 @@ fn floor_of(child: &str, record: &[u8], chain: &Chain) -> Option<(Offset, Offset
     };
     let acknowledged = chain.locate(state.mark_delete?).offset();
     let progress = Progress::from_properties(state.properties).ok()?;
-    let kept = progress.kept.into_keys().next();
-    let kept = kept.map(|kept| chain.locate(Place::before(kept)).offset());
+    let kept = progress.first_lacking().map(|place| chain.locate(place).offset());
     Some((kept.map_or(acknowledged, |kept| kept.min(acknowledged)), acknowledged))
 }
 
