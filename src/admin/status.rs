@@ -304,7 +304,8 @@ impl Admin {
         for missing in region.missing() {
             add(missing.bookie.to_string(), BookieState::Missing, Some(missing.error.to_string()));
         }
-        for (bookie, ledgers) in &replicas.lost {
+        // A directory has reported its own above.
+        for (bookie, ledgers) in replicas.lost.iter().filter(|_| region.is_shared()) {
             if region.registered().iter().all(|registered| registered.id != *bookie) {
                 let reason = format!(
                     "it is not registered, and is named by {}",

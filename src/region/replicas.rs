@@ -1,6 +1,6 @@
 //! Compares the bookies that a region's ledgers name with the registered ones.
 //!
-//! A directory knows its bookies. On BookKeeper, only the ledgers show that one is gone.
+//! Only the ledgers show that a bookie was renewed, or on BookKeeper that it is gone.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -46,7 +46,7 @@ impl Region {
 
     /// Scans these topics, or all if none is given.
     pub(crate) async fn scan_replicas(&self, topics: &[String]) -> Arc<ReplicaHealth> {
-        if !self.is_shared() {
+        if self.memory.is_some() {
             return Arc::default();
         }
         let health = Arc::new(Box::pin(self.find_lost(topics)).await.unwrap_or_else(|error| {

@@ -289,6 +289,11 @@ fn region_with_too_few_bookies_opens_again_by_what_it_says() {
     assert_eq!(check.status.code(), Some(1));
     assert!(words(&check).0.contains(" on west-bookie-"), "{check:?}");
     renew("west-bookie-2");
+    let status = site.on_west(&["status"]);
+    assert_eq!(status.status.code(), Some(1), "{status:?}");
+    assert!(words(&status).0.contains("georepl autorecovery run --once"), "{status:?}");
+    assert_ok(&site.on_west(&["autorecovery", "run", "--once"]));
+
     assert_ok(&site.on_west(&["status"]));
     assert_eq!(Site::consumed(&site.west), ["one", "two"]);
 }

@@ -240,6 +240,7 @@ fn bookies_whose_files_are_lost_are_renewed_when_that_is_meant() {
     assert_eq!(renewed["bookie"], bookie);
     let next = renewed["next"].as_str().expect("a text");
     assert_eq!(next, format!("georepl ledger check --region {}", site.west));
+    assert_ok(&site.on_west(&["autorecovery", "run", "--once"]));
     assert_ok(&site.on_west(&["status"]));
     assert!(file.exists(), "it has begun again");
     assert_eq!(Site::consumed(&site.west), ["one", "two"]);

@@ -62,6 +62,7 @@ fn bookie_on_an_unmounted_disk_is_named_and_a_renewed_one_is_created_there() {
     assert!(refusal(&move_to(&site, &site.beside("other")), 1).contains("mount that disk"));
     assert_eq!(consumed(&site.west), Ok(published));
     assert_ok(&site.on_west(&["bookie", "renew", BOOKIE, "--yes"]));
+    assert_ok(&site.on_west(&["autorecovery", "run", "--once"]));
     assert_ok(&site.on_west(&["status"]));
     assert!(FILES.iter().all(|name| is_plain_file(&disk.join(name))));
 }
