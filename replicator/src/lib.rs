@@ -137,6 +137,10 @@ mod driver;
 pub mod conformance;
 
 #[cfg(feature = "io")]
+#[doc(hidden)]
+pub mod __private;
+
+#[cfg(feature = "io")]
 pub use budget::{MemoryBudget, MemoryShare, MemoryUsage};
 pub use change::{CommandRefused, Poison};
 pub use config::{ConfigError, ReplicatorConfig};

@@ -322,12 +322,17 @@ impl History {
 
     /// The response to a sender's handshake.
     pub(crate) fn response(&self, sender: &str) -> Properties {
+        self.shown_to(sender).to_properties()
+    }
+
+    /// The history without what concerns only the other senders.
+    pub(crate) fn shown_to(&self, sender: &str) -> Self {
         let mut history = self.clone();
         history.instances.retain(|cluster, _| **cluster == *sender);
         history.first_incarnations.retain(|cluster, _| **cluster == *sender);
         history.first_logs.retain(|cluster, _| **cluster == *sender);
         history.sender_logs.clear();
-        history.to_properties()
+        history
     }
 
     /// Replaces the history among a cursor's properties.

@@ -26,8 +26,11 @@ mod history;
 mod id;
 mod marks;
 mod plan;
-mod record;
+pub(crate) mod received;
+pub(crate) mod record;
+pub(crate) mod seeks;
 mod selection;
+pub(crate) mod standing;
 mod state;
 mod tally;
 #[cfg(test)]

@@ -151,6 +151,7 @@ impl Handshake<'_> {
         self.watermark.filter(|it| {
             Record::resends(self.progress)
                 && earlier.contains(&it.incarnation.0)
+                && Some(Published::from(*it)) > self.progress.last_published
                 && Some(it.position) > self.acknowledged
         })
     }

@@ -271,6 +271,11 @@ pub fn announce_resend(progress: &mut Progress) {
     set(progress, RESENDS, Some(progress.incarnation.max(progress.newest_incarnation) + 1));
 }
 
+/// Whether the next seek is that of a resend.
+pub fn is_resend_announced(progress: &Progress) -> bool {
+    progress.others.get(RESENDS).is_some_and(|it| it.cast_unsigned() > progress.incarnation)
+}
+
 fn set(progress: &mut Progress, name: &str, value: Option<u64>) {
     match value {
         Some(value) => drop(progress.others.insert(name.to_owned(), value.cast_signed())),

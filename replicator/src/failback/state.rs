@@ -7,6 +7,7 @@ use georepl_cursor::{Position, Progress, Published};
 use super::history::{History, LOG_STEP};
 use super::marks::Mark;
 use super::record::Record;
+use super::seeks::covered_by;
 
 /// A topic's stored restore state. Each `progress` is that of one of its replication cursors.
 #[derive(Clone, Debug, Default)]
@@ -113,7 +114,8 @@ pub fn last_kept(progress: &Progress) -> Result<Option<Position>, &'static str> 
         return Err(cause.describe());
     }
     let left = progress.loss.and_then(|loss| loss.left);
-    Ok(left.filter(|left| !(1..own_log).contains(&left.incarnation)).map(|left| left.position))
+    let left = left.filter(|left| !(1..own_log).contains(&left.incarnation));
+    Ok(left.and_then(|left| covered_by(left, progress)))
 }
 
 /// Whether an unused cursor of the log `log` can continue a removed one, whose incarnation the remote

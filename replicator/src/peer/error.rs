@@ -37,6 +37,15 @@ impl PeerError {
         self
     }
 
+    /// The failures of several hosts. A refusal outranks an outage.
+    pub(super) fn of_all(errors: &[Self]) -> Self {
+        let message = errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
+        match errors.iter().all(|error| matches!(error, Self::Unreachable(_))) {
+            true => Self::Unreachable(message),
+            false => Self::Refused(message),
+        }
+    }
+
     fn of_io(error: &io::Error) -> Self {
         match error.kind() {
             // rustls reports certificate errors and alerts with this kind.

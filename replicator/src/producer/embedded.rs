@@ -10,6 +10,7 @@
 
 mod keeping;
 mod opening;
+mod reporting;
 mod restore;
 mod serving;
 
@@ -20,6 +21,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
+use futures::{StreamExt, stream};
 use georepl_cursor::{AppendError, ManagedLedger, Offset, Position, Refusal};
 use georepl_storage::Advice;
 use parking_lot::Mutex;
@@ -27,16 +29,19 @@ use tokio::sync::{Notify, oneshot, watch};
 
 pub use keeping::{CHECKPOINT_BYTES, CHECKPOINT_ENTRIES, InvalidSource, KEEPER};
 pub use opening::OpenTopicError;
+pub use reporting::{received_by, received_by_view};
 #[cfg(test)]
 pub(super) use serving::BATCH_BYTES_MAX;
 pub(super) use serving::next_batch;
 
-use super::remote::{OpenedSession, Opening, RemoteProducer, SessionEvents};
+use super::remote::{OpenedSession, Opening, RemoteProducer, SessionEvents, Watermarks};
 use super::target::{self, Target};
+use super::watermarks::CONCURRENT_TOPICS;
+use crate::failback::received::Received;
 use crate::failback::{History, Request, Returns};
 use crate::message::{BrokerEntryMetadata, Frame, FrameError, Origin, Unstamped};
 use crate::schema::EmbeddedSchemas;
-use crate::session::{Incarnation, OpenError, Revision, SessionId, Watermark};
+use crate::session::{Incarnation, OpenError, Revision, SessionId, Source, Watermark};
 use keeping::Keeper;
 
 /// Tells the time of day.
@@ -471,6 +476,13 @@ pub trait EmbeddedTopics: Send + Sync {
     fn schemas(&self) -> Option<EmbeddedSchemas> {
         None
     }
+
+    /// What a topic has from a cluster, without opening it. `None` if that is not supported. Not part
+    /// of the stable API.
+    #[doc(hidden)]
+    async fn received_from(&self, _source: Source) -> Option<Result<Received, String>> {
+        None
+    }
 }
 
 /// A region in this process, as a remote.
@@ -501,6 +513,19 @@ impl RemoteProducer for EmbeddedRemote {
     ) -> Result<OpenedSession, OpenError> {
         let topic = self.topics.topic_to_receive(&opening.source.topic).await?;
         topic.open_session(opening, events, self.topics.schemas()).await
+    }
+
+    async fn list_watermarks(
+        &self,
+        cluster: &Arc<str>,
+        topics: &[Arc<str>],
+    ) -> Result<Option<Watermarks>, OpenError> {
+        let read = |index: usize| {
+            self.topics
+                .received_from(Source { cluster: cluster.clone(), topic: topics[index].clone() })
+        };
+        let reads = stream::iter(0..topics.len()).map(read).buffered(CONCURRENT_TOPICS);
+        Ok(reads.collect::<Vec<_>>().await.into_iter().collect())
     }
 }
 

@@ -14,13 +14,16 @@ pub mod target;
 #[cfg(test)]
 #[cfg(feature = "io")]
 mod tests;
+#[cfg(feature = "io")]
+pub(crate) mod watermarks;
 
 #[cfg(feature = "io")]
 pub(crate) use self::remote::Routing;
 #[cfg(feature = "io")]
 pub use embedded::{
     CHECKPOINT_BYTES, CHECKPOINT_ENTRIES, EmbeddedRemote, EmbeddedTopic, EmbeddedTopicConfig,
-    EmbeddedTopics, InvalidSource, KEEPER, OpenTopicError, PublishError, WallClock,
+    EmbeddedTopics, InvalidSource, KEEPER, OpenTopicError, PublishError, WallClock, received_by,
+    received_by_view,
 };
 #[cfg(feature = "io")]
 pub use faulty::{FaultCounts, FaultyRemote, ReleaseOrder, RemoteFaults};
@@ -29,7 +32,7 @@ pub use log::{LogRemote, LogWriter};
 #[cfg(feature = "io")]
 pub use remote::{
     EventSink, OpenedSession, Opening, Prepared, RemoteProducer, RemoteSession, SessionEvent,
-    SessionEvents,
+    SessionEvents, Watermarks,
 };
 #[cfg(feature = "io")]
 #[cfg(feature = "pulsar")]

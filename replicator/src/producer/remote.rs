@@ -9,6 +9,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::failback::Properties;
+use crate::failback::received::Received;
 use crate::message::{DecodeError, Message, Spliced};
 use crate::session::{
     Incarnation, Irregularities, OpenError, Outgoing, Receipt, Revision, SessionId, Source,
@@ -150,7 +151,28 @@ pub trait RemoteProducer: Send + Sync {
     fn keeps_watermark(&self) -> bool {
         true
     }
+
+    /// What the remote has of these topics of `cluster`. It opens no session and creates nothing.
+    /// `None` if the remote does not support that. Not part of the stable API.
+    #[doc(hidden)]
+    async fn list_watermarks(
+        &self,
+        _cluster: &Arc<str>,
+        _topics: &[Arc<str>],
+    ) -> Result<Option<Watermarks>, OpenError> {
+        Ok(None)
+    }
+
+    /// Connects if necessary, and returns a number that changes with each new connection. `None` if
+    /// the remote has no connections. Not part of the stable API.
+    #[doc(hidden)]
+    async fn connection_id(&self, _cluster: &Arc<str>) -> Result<Option<u64>, OpenError> {
+        Ok(None)
+    }
 }
+
+/// For each requested topic, what the remote has, or why it cannot say.
+pub type Watermarks = Vec<Result<Received, String>>;
 
 /// An open session to a remote. Dropping it closes it. Entries that were already submitted may
 /// still be stored until a newer session has opened.

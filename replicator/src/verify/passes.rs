@@ -17,7 +17,7 @@ use super::record::{Copied, Digest, Expectation, Item, Original, Series, VerifyE
 use super::report::Report;
 use super::restored::Skipped;
 use super::scan::{CopyReader, Scan, Stored, compare, expectation, select_originals};
-use crate::failback::{Id, Record, Selection};
+use crate::failback::{Id, Record, Selection, last_kept};
 use crate::filter::{Verdict, decide};
 use crate::message::Facts;
 
@@ -36,6 +36,8 @@ struct Source {
     log: u64,
     selection: Selection,
     mark_delete: Option<Position>,
+    /// After a loss, the remote's last entry. It cannot have trimmed later ones.
+    kept: Option<Option<Position>>,
     /// Set for a source that delivers only committed messages.
     needed: OnceLock<Needed>,
     /// What the cursor has skipped. The remote has a restored entry there only as a copy of its original.
@@ -73,6 +75,7 @@ impl Passes {
             log,
             selection,
             mark_delete,
+            kept: progress.loss.and_then(|_| last_kept(progress).ok()),
             needed,
             skipped,
             matched,
@@ -198,16 +201,21 @@ impl Source {
     fn original(&self, at: Position, facts: &Facts<'_>) -> Option<(Series, Position, Expectation)> {
         let Self { local, remote, log, selection, mark_delete, .. } = self;
         let is_required = selection.requires(facts, at, local, remote);
-        let expected = |is_expected: bool| match self.needed.get() {
-            _ if !is_expected => Expectation::Optional,
+        let is_lost = self.kept.is_some_and(|kept| Some(at) > kept);
+        let due = match self.needed.get() {
             None => expectation(facts, at, *mark_delete),
             Some(_) if Some(at) > *mark_delete => Expectation::Backlog,
             Some(Needed(is_needed)) if is_needed(at) => Expectation::Needed,
             Some(_) => Expectation::Acknowledged,
         };
+        let expected = |is_expected: bool| match due {
+            _ if !is_expected => Expectation::Optional,
+            Expectation::Acknowledged if is_lost => Expectation::Needed,
+            _ => due,
+        };
         let Some(origin) = facts.replicated_from() else {
             let is_sent = decide(facts, remote) == Verdict::Send;
-            let is_due = is_sent || expected(true) == Expectation::Needed;
+            let is_due = is_sent || due == Expectation::Needed;
             let unplaced = self.unplaced.get().filter(|it| !it.is_empty());
             let is_there =
                 unplaced.is_some_and(|it| matches!(it.find(&Digest::of(facts)), Search::Found(_)));

@@ -14,8 +14,10 @@ use super::provenance::{Provenance, Route};
 use super::record::{Copied, Digest, Expectation, Item, Original, Series, VerifyError};
 use super::report::Report;
 use crate::failback::follows_trimmed;
+use crate::failback::received::Received;
 use crate::filter::{Verdict, decide};
 use crate::message::{Facts, Frame, FrameError};
+use crate::producer::watermarks::Fallback;
 use crate::session::Source;
 
 /// A topic's items in order, in batches of bounded size. A batch may be empty.
@@ -56,6 +58,17 @@ pub trait CopyReader: Send + Sync {
     #[doc(hidden)]
     async fn unplaced(&self, _source: &Source) -> Result<Vec<Digest>, VerifyError> {
         Ok(Vec::new())
+    }
+
+    /// The topic's watermark for `source`. `None` if the remote cannot report one. Not part of the
+    /// stable API.
+    #[doc(hidden)]
+    async fn read_watermark(
+        &self,
+        _source: &Source,
+        _fallback: Fallback,
+    ) -> Option<Result<Received, String>> {
+        None
     }
 }
 

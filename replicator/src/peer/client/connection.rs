@@ -26,10 +26,13 @@ const CONNECTION_WINDOW_BYTES: u32 = 256 << 20;
 
 /// Dropping it closes the connection.
 pub(super) struct Connection {
+    /// A random number.
+    pub(super) id: u64,
     pub(super) address: Address,
     /// The remote region's name.
     pub(super) cluster: Arc<str>,
     pub(super) frame_bytes: usize,
+    pub(super) lists_watermarks: bool,
     pub(super) compression: Compression,
     pub(super) buffer: Buffer,
     requests: SendRequest<Bytes>,
@@ -108,9 +111,11 @@ impl Connection {
             drop(driver);
         });
         Ok(Self {
+            id: fastrand::u64(..),
             address,
             cluster: printable(&welcome.cluster).into(),
             frame_bytes: welcome.frame_bytes as usize,
+            lists_watermarks: welcome.lists_watermarks,
             compression: config.compression,
             buffer: Buffer::new(welcome.buffer_bytes),
             requests,

@@ -3,6 +3,7 @@
 mod config;
 mod connection;
 mod session;
+mod watermarks;
 
 use std::collections::HashMap;
 use std::fmt;
@@ -10,7 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
-use futures::future::{BoxFuture, Shared};
+use futures::future::{BoxFuture, Shared, join_all};
 use futures::{FutureExt, StreamExt, stream};
 use parking_lot::Mutex;
 
@@ -20,9 +21,11 @@ use super::error::PeerError;
 use super::stream::Reader;
 use super::wire::{Message, RESPONSE_BYTES_MAX};
 use crate::endpoint::{Address, printable};
+use crate::failback::received::Received;
 use crate::limits::Limits;
-use crate::producer::{OpenedSession, Opening, RemoteProducer, SessionEvents};
-use crate::session::{OpenError, Source};
+use crate::producer::watermarks::{Fallback, read_watermark};
+use crate::producer::{OpenedSession, Opening, RemoteProducer, SessionEvents, Watermarks};
+use crate::session::{OpenError, SessionId, Source};
 use crate::verify::{Copied, CopyReader, Item, Scan, VerifyError, decode_copies};
 
 /// A region behind a [`PeerListener`](super::PeerListener). Clones share their connections.
@@ -100,12 +103,22 @@ impl PeerRemote {
                 Err(error) => errors.push(error.at(&hosts[host])),
             }
         }
-        let message = errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
-        if errors.iter().all(|error| matches!(error, PeerError::Unreachable(_))) {
-            Err(PeerError::Unreachable(message))
-        } else {
-            Err(PeerError::Refused(message))
+        Err(PeerError::of_all(&errors))
+    }
+
+    /// A connection to each host that accepts one. It fails if none does.
+    async fn reachable_hosts(&self, cluster: &Arc<str>) -> Result<Vec<Arc<Connection>>, PeerError> {
+        let (source, hosts) =
+            (Source { cluster: cluster.clone(), topic: "".into() }, &self.0.hosts);
+        let results = join_all((0..hosts.len()).map(|host| self.connection(&source, host))).await;
+        let (mut connections, mut errors) = (Vec::new(), Vec::new());
+        for (host, result) in hosts.iter().zip(results) {
+            match result {
+                Ok(connection) => connections.push(connection),
+                Err(error) => errors.push(error.at(host)),
+            }
         }
+        if connections.is_empty() { Err(PeerError::of_all(&errors)) } else { Ok(connections) }
     }
 
     async fn connection(&self, source: &Source, host: usize) -> Result<Arc<Connection>, PeerError> {
@@ -158,11 +171,30 @@ impl RemoteProducer for PeerRemote {
         };
         match self.on_any_host(&opening.source, open).await? {
             // An earlier host of the same region recorded this session ID before it failed.
-            Err(OpenError::LaterOwner { asked, newest }) if asked == newest && attempts > 1 => {
+            Err(OpenError::LaterOwner { asked, newest })
+                if asked == newest && asked != SessionId::default() && attempts > 1 =>
+            {
                 Err(OpenError::Unreachable("the topic moved to another host".into()))
             }
             result => result,
         }
+    }
+
+    async fn list_watermarks(
+        &self,
+        cluster: &Arc<str>,
+        topics: &[Arc<str>],
+    ) -> Result<Option<Watermarks>, OpenError> {
+        Ok(watermarks::list(&self.reachable_hosts(cluster).await?, topics).await?)
+    }
+
+    async fn connection_id(&self, cluster: &Arc<str>) -> Result<Option<u64>, OpenError> {
+        Ok(self
+            .reachable_hosts(cluster)
+            .await?
+            .iter()
+            .map(|host| host.id)
+            .reduce(u64::wrapping_add))
     }
 }
 
@@ -182,6 +214,14 @@ impl CopyReader for PeerRemote {
             Ok(batch.map(|batch| (batch, (connection, reader, writer))))
         });
         Ok(batches.boxed())
+    }
+
+    async fn read_watermark(
+        &self,
+        source: &Source,
+        fallback: Fallback,
+    ) -> Option<Result<Received, String>> {
+        read_watermark(self, source, fallback).await
     }
 }
 

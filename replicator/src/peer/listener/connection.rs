@@ -154,7 +154,15 @@ impl Connection {
         let (frame_bytes, buffer_bytes) =
             (listener.limits.frame_bytes, listener.limits.buffer_bytes);
         self.driver.set_target_window_size(buffer_bytes);
-        let welcome = Welcome { version, cluster: own.to_owned(), frame_bytes, buffer_bytes };
+        let listed = listener.destination.list_watermarks(&peer.cluster, &[]).await;
+        let lists_watermarks = !matches!(listed, Ok(None));
+        let welcome = Welcome {
+            version,
+            cluster: own.to_owned(),
+            frame_bytes,
+            buffer_bytes,
+            lists_watermarks,
+        };
         self.writer.0.send_data(wire::encode_message(&Message::Welcome(welcome)), false)?;
         Ok(peer)
     }

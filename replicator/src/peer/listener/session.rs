@@ -1,4 +1,5 @@
-//! One stream of a listener's connection: a replication session, or a request for digests.
+//! One stream of a listener's connection: a replication session, or a request for digests or
+//! watermarks.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -13,7 +14,9 @@ use crate::failback::Properties;
 use crate::peer::buffer::InFlight;
 use crate::peer::error::PeerError;
 use crate::peer::stream::{Reader, Writer};
-use crate::peer::wire::{Expected, HEADER_BYTES, Message, Opened, REQUEST_BYTES_MAX, Receipts};
+use crate::peer::wire::{
+    Expected, HEADER_BYTES, Message, Opened, REQUEST_BYTES_MAX, Receipts, TopicWatermark,
+};
 use crate::producer::{
     EventSink, OpenedSession, Opening, RemoteSession, SessionEvent, SessionEvents,
 };
@@ -32,6 +35,10 @@ async fn dispatch(
     writer: &mut Writer,
 ) -> Result<Message, PeerError> {
     let request = reader.message(REQUEST_BYTES_MAX).await?;
+    // A listener at its limit of topics must still report them.
+    if let Message::ListWatermarks(topics) = request {
+        return list_watermarks(peer, topics.names, writer).await;
+    }
     let _permit = peer.admit_session().inspect_err(|error| peer.listener.note(error))?;
     match request {
         Message::Open(mut open) => {
@@ -59,10 +66,14 @@ async fn while_allowed<T>(
         _ = policy.wait_for(|policy| !policy.allows_topic(cluster, topic)) => {}
         result = work => return result,
     }
-    let (topic, own) = (printable(topic), peer.listener.destination.name());
-    let message = format!("{cluster} may not write {topic}; add it to the allow list of {own}");
+    let message = not_allowed(peer, topic);
     tracing::warn!("refused a session: {message}");
     Err(refusal("access", message)).inspect_err(|error| peer.listener.note(error))
+}
+
+fn not_allowed(peer: &Peer, topic: &str) -> String {
+    let (topic, own) = (printable(topic), peer.listener.destination.name());
+    format!("{} may not write {topic}; add it to the allow list of {own}", peer.cluster)
 }
 
 async fn replicate(
@@ -174,6 +185,32 @@ async fn list_copies(peer: &Peer, topic: &str, writer: &mut Writer) -> Result<Me
         // Cached reads never wait.
         tokio::task::yield_now().await;
         batch = copies.try_next().await.map_err(failed)?;
+    }
+    Ok(Message::End(()))
+}
+
+/// Reports only the topics that this peer may write. A connection gets one page at a time.
+async fn list_watermarks(
+    peer: &Peer,
+    topics: Vec<String>,
+    writer: &mut Writer,
+) -> Result<Message, PeerError> {
+    let _turn = peer.watermark_turn.lock().await;
+    let policy = peer.listener.policy();
+    let is_allowed = |topic: &str| policy.allows_topic(&peer.cluster, topic);
+    let allowed =
+        Vec::from_iter(topics.iter().filter(|it| is_allowed(it)).map(|it| it.as_str().into()));
+    let mut listed = match peer.listener.destination.list_watermarks(&peer.cluster, &allowed).await
+    {
+        Ok(listed) => listed.unwrap_or_default().into_iter(),
+        Err(error) => return Ok(error.into()),
+    };
+    for topic in &topics {
+        let result = match is_allowed(topic) {
+            true => listed.next().ok_or_else(|| PeerError::protocol("unexpected request"))?,
+            false => Err(not_allowed(peer, topic)),
+        };
+        writer.message(&Message::Watermark(TopicWatermark::new(result))).await?;
     }
     Ok(Message::End(()))
 }

@@ -68,6 +68,7 @@ pub(super) struct Peer {
     pub(super) buffer: Buffer,
     /// Raised when bytes of entries arrive.
     pub(super) arrivals: Arc<Flag>,
+    pub(super) watermark_turn: tokio::sync::Mutex<()>,
     status: Mutex<PeerStatus>,
     connections: Gauge,
     sessions: Gauge,
@@ -138,6 +139,7 @@ impl Listener {
             cluster: cluster.as_str().into(),
             buffer: Buffer::new(self.limits.buffer_bytes),
             arrivals: Arc::default(),
+            watermark_turn: <_>::default(),
             status: PeerStatus { cluster, address, tls, sessions: 0, entries: 0, bytes: 0 }.into(),
             connections: gauge!("georepl_peer_connections", &labels),
             sessions: gauge!("georepl_peer_sessions", &labels),

@@ -52,6 +52,7 @@ pub fn samples() -> Vec<Bytes> {
             cluster: "east".into(),
             frame_bytes: 8 << 20,
             buffer_bytes: 128 << 20,
+            lists_watermarks: false,
         }),
         Message::Heartbeat(true),
         Message::Refused("refused".into()),

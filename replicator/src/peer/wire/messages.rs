@@ -7,6 +7,7 @@ use prost::Message as _;
 use super::position;
 use crate::endpoint::printable;
 use crate::failback::Properties;
+use crate::failback::received::Received;
 use crate::peer::error::PeerError;
 use crate::producer::Opening;
 use crate::session::{
@@ -15,7 +16,7 @@ use crate::session::{
 
 #[derive(prost::Message)]
 struct Envelope {
-    #[prost(oneof = "Message", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
+    #[prost(oneof = "Message", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15")]
     message: Option<Message>,
 }
 
@@ -50,9 +51,29 @@ pub(in crate::peer) enum Message {
     ListCopies(String),
     #[prost(bytes = "bytes", tag = "12")]
     Copies(Bytes),
-    /// Follows the last [`Message::Copies`].
+    /// Follows the last [`Message::Copies`] or [`Message::Watermark`].
     #[prost(message, tag = "13")]
     End(()),
+    /// Asks what these topics have of the client's entries.
+    #[prost(message, tag = "14")]
+    ListWatermarks(Topics),
+    /// One follows for each topic, in their order.
+    #[prost(message, tag = "15")]
+    Watermark(TopicWatermark),
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(in crate::peer) struct Topics {
+    #[prost(string, repeated, tag = "1")]
+    pub(in crate::peer) names: Vec<String>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(in crate::peer) struct TopicWatermark {
+    #[prost(btree_map = "string, int64", tag = "1")]
+    fields: Properties,
+    #[prost(string, optional, tag = "2")]
+    error: Option<String>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -77,6 +98,9 @@ pub(in crate::peer) struct Welcome {
     pub(in crate::peer) frame_bytes: u32,
     #[prost(uint32, tag = "4")]
     pub(in crate::peer) buffer_bytes: u32,
+    /// Whether the listener knows [`Message::ListWatermarks`].
+    #[prost(bool, tag = "5")]
+    pub(in crate::peer) lists_watermarks: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -264,6 +288,19 @@ impl Opened {
 
     pub(in crate::peer) fn watermark(&self) -> Option<Watermark> {
         self.watermark.map(Mark::watermark)
+    }
+}
+
+impl TopicWatermark {
+    pub(in crate::peer) fn new(result: Result<Received, String>) -> Self {
+        match result {
+            Ok(received) => Self { fields: received.into(), error: None },
+            Err(error) => Self { fields: Properties::new(), error: Some(error) },
+        }
+    }
+
+    pub(in crate::peer) fn into_result(self) -> Result<Received, String> {
+        self.error.map_or_else(|| self.fields.try_into(), |error| Err(printable(&error)))
     }
 }
 

@@ -16,7 +16,9 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use georepl_cursor::Position;
 use georepl_storage::{EntryId, LedgerId};
 
-pub(super) use self::messages::{Hello, Message, Open, Opened, Receipts, Welcome};
+pub(super) use self::messages::{
+    Hello, Message, Open, Opened, Receipts, TopicWatermark, Topics, Welcome,
+};
 use super::error::PeerError;
 use crate::producer::Prepared;
 use crate::session::Outgoing;

@@ -195,7 +195,7 @@ impl Inner {
 }
 
 /// Applies the entries `from..end` to what is known of the sources.
-async fn replay(
+pub(super) async fn replay(
     ledger: &ManagedLedger,
     mut from: Offset,
     end: Offset,

@@ -1,0 +1,8 @@
+//! What only georepl's own crates and tests use. It can change in any release.
+
+pub use crate::failback::received::{Received, checksum_of};
+pub use crate::failback::record::is_resend_announced;
+pub use crate::failback::seeks::note_seek;
+pub use crate::failback::standing::{Comparison, CursorState, Standing};
+pub use crate::producer::watermarks::{Fallback, read_watermark, read_watermarks};
+pub use crate::producer::{Watermarks, received_by, received_by_view};

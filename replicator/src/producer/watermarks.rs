@@ -1,0 +1,100 @@
+//! Reads a remote's watermarks without a session.
+//!
+//! A remote without a request for them reveals each in two handshakes that it rejects. The lowest
+//! session ID gets its newest one. The next ID with incarnation 0 then gets the watermark. Neither
+//! needs the cursor, but the first creates a missing topic.
+
+use std::sync::Arc;
+
+use futures::{StreamExt, stream};
+use georepl_cursor::Progress;
+
+use super::remote::{EventSink, Opening, RemoteProducer, SessionEvent, SessionEvents, Watermarks};
+use crate::failback::Request;
+use crate::failback::received::Received;
+use crate::session::{Incarnation, OpenError, Revision, SessionId, Source};
+
+pub(super) const CONCURRENT_TOPICS: usize = 32;
+/// A replicator that connects between the two handshakes makes another one necessary.
+const HANDSHAKES_MAX: usize = 5;
+
+/// What to do if the remote has no request for its watermarks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fallback {
+    /// Return `None`.
+    None,
+    /// Use handshakes.
+    Handshakes,
+}
+
+/// One result for each topic. `None` if the remote cannot report watermarks.
+///
+/// # Errors
+/// The remote is unreachable, or refuses the whole request.
+pub async fn read_watermarks(
+    remote: &dyn RemoteProducer,
+    (cluster, topics): (&Arc<str>, &[Arc<str>]),
+    fallback: Fallback,
+) -> Result<Option<Watermarks>, OpenError> {
+    match remote.list_watermarks(cluster, topics).await? {
+        Some(listed) if listed.len() != topics.len() => {
+            Err(OpenError::Unreachable("its list of watermarks is incomplete".into()))
+        }
+        None if fallback == Fallback::Handshakes && remote.keeps_watermark() => {
+            let read = |index: usize| {
+                let source = Source { cluster: cluster.clone(), topic: topics[index].clone() };
+                by_handshakes(remote, source)
+            };
+            let reads = stream::iter(0..topics.len()).map(read);
+            Ok(Some(reads.buffered(CONCURRENT_TOPICS).collect().await))
+        }
+        listed => Ok(listed),
+    }
+}
+
+/// [`read_watermarks`] for one topic.
+pub async fn read_watermark(
+    remote: &dyn RemoteProducer,
+    source: &Source,
+    fallback: Fallback,
+) -> Option<Result<Received, String>> {
+    let topics = std::slice::from_ref(&source.topic);
+    match read_watermarks(remote, (&source.cluster, topics), fallback).await {
+        Ok(listed) => listed?.pop(),
+        Err(error) => Some(Err(error.to_string())),
+    }
+}
+
+async fn by_handshakes(remote: &dyn RemoteProducer, source: Source) -> Result<Received, String> {
+    // Without these fields, a restored topic would rebuild a watermark for version 0.1.1.
+    let fields = Request::new(&Progress::default(), (0, 0), |_| true).to_properties();
+    let mut session = SessionId::default();
+    for _ in 0..HANDSHAKES_MAX {
+        let (incarnation, revision) = (Incarnation(0), Revision(0));
+        let opening = Opening { source: source.clone(), session, incarnation, revision };
+        let events = SessionEvents::new(session, Arc::new(Ignore));
+        let none = Received::default();
+        match remote.open(opening, events.with_failback_request(fields.clone())).await {
+            Err(OpenError::LaterOwner { newest, .. }) if newest == SessionId::default() => {
+                return Ok(Received { is_empty: true, ..none });
+            }
+            Err(OpenError::LaterOwner { newest, .. }) => {
+                session = SessionId { counter: newest.counter.saturating_add(1), ..newest };
+            }
+            Err(OpenError::LaterIncarnation { newest, watermark, .. }) => {
+                return Ok(Received { incarnation: newest.0, watermark, ..none });
+            }
+            Err(error) => return Err(error.to_string()),
+            Ok(opened) => {
+                return Ok(Received { watermark: opened.watermark.map(Into::into), ..none });
+            }
+        }
+    }
+    Err("a replicator keeps opening new sessions; try again".into())
+}
+
+struct Ignore;
+
+impl EventSink for Ignore {
+    fn session_event(&self, _: SessionId, _: SessionEvent) {}
+}
