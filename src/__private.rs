@@ -25,6 +25,20 @@ pub fn with_address(remote: Remote, address: String) -> Remote {
     remote.with_address(address)
 }
 
+/// Where a region has last reached the remote, unless a running replication has a client for it.
+pub async fn address_to_ask(admin: &Admin, remote: &str) -> Result<Option<String>, Error> {
+    let manager = admin.manager();
+    match manager.source_region().filter(|_| manager.watches().in_use(remote).is_none()) {
+        Some(region) => region.last_address_of(remote).await.map_err(Error::other),
+        None => Ok(None),
+    }
+}
+
+/// Lets `resend` and [`remove_drained`] ask this remote.
+pub fn with_remote(admin: &Admin, remote: Remote) -> Admin {
+    admin.clone().with_remote(remote)
+}
+
 pub async fn remove_drained(
     admin: &Admin,
     remote: &str,

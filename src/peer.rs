@@ -23,6 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use georepl_replicator::__private::Watermarks;
 #[doc(hidden)]
 pub use georepl_replicator::peer::*;
 #[doc(no_inline)]
@@ -89,6 +90,15 @@ impl RemoteProducer for RegionDestination {
             watermark,
             session: Box::new(GuardedSession { region, session, events }),
         })
+    }
+
+    async fn list_watermarks(
+        &self,
+        cluster: &Arc<str>,
+        topics: &[Arc<str>],
+    ) -> Result<Option<Watermarks>, OpenError> {
+        check_in_place(&self.0).map_err(OpenError::NotWritable)?;
+        EmbeddedRemote::new(self.0.clone()).list_watermarks(cluster, topics).await
     }
 }
 

@@ -3,11 +3,13 @@
 use std::time::SystemTime;
 
 use georepl_cursor::StartAt;
+use georepl_replicator::Reason;
 
 use super::Admin;
 use crate::error::Error;
 use crate::manager::Cause;
-use crate::source::{CursorMove, Mode, Move};
+use crate::manager::slots::Access;
+use crate::source::{CursorMove, Link, Mode, Move};
 
 impl Admin {
     /// Makes replication continue at another position. It also resolves a reported data loss.
@@ -24,6 +26,12 @@ impl Admin {
         to: StartAt,
         mode: Mode,
     ) -> Result<CursorMove, Error> {
+        // The seek removes the loss, perhaps before the supervisor has seen it.
+        let why = self.manager.replication(topic, remote).and_then(|it| it.why());
+        if mode.applies() && why.is_some_and(|it| matches!(it.reason, Reason::RemoteBehind { .. }))
+        {
+            self.manager.watches().suspect(remote);
+        }
         self.move_cursor(topic, remote, Move::Seek(to), mode).await
     }
 
@@ -83,8 +91,18 @@ impl Admin {
     ) -> Result<CursorMove, Error> {
         // Taken first, so that the cursor is not one that a replication is closing.
         let access = self.manager.slots().access(topic, remote).await?;
+        self.move_with(&access, (topic, remote), how, mode).await
+    }
+
+    pub(super) async fn move_with(
+        &self,
+        access: &Access,
+        (topic, remote): Link<'_>,
+        how: Move,
+        mode: Mode,
+    ) -> Result<CursorMove, Error> {
         if mode.applies() && access.replicator().is_none() {
-            self.announce_change(&access);
+            self.announce_change(access);
         }
         let moved = self.source().move_cursor((topic, remote), how, mode, access.replicator());
         let (report, done) = (moved.await?, mode.applies());

@@ -17,6 +17,7 @@ mod pulsar;
 mod quarantine;
 mod remotes;
 mod requests;
+mod resend;
 mod status;
 mod topics;
 mod verify;
@@ -47,8 +48,8 @@ pub use self::status::{
 pub use self::topics::RetentionChange;
 pub use self::why::ReplicationStatus;
 use crate::error::Error;
-use crate::manager::Manager;
 use crate::manager::slots::Access;
+use crate::manager::{Manager, Remote};
 use crate::pattern::Pattern;
 use crate::region::Region;
 use crate::source::TopicSource;
@@ -73,12 +74,14 @@ pub struct Admin {
     /// What stands for all topics, unless it is empty.
     patterns: Arc<[Pattern]>,
     on_progress: Option<Arc<dyn Fn(usize, usize) + Send + Sync>>,
+    /// A remote that can be asked for its watermarks, beside those of the manager.
+    remote: Option<Arc<Remote>>,
 }
 
 impl Admin {
     /// The administration of the manager's region.
     pub fn new(manager: Manager) -> Self {
-        Self { manager, patterns: Arc::default(), on_progress: None }
+        Self { manager, patterns: Arc::default(), on_progress: None, remote: None }
     }
 
     /// Sets the region's address for the `georepl` commands that reports suggest. The manager's

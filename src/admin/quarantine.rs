@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::{StreamExt, stream};
-use georepl_cursor::{Kept, ManagedCursor, ManagedLedger, Position};
+use georepl_cursor::{Kept, ManagedCursor, ManagedLedger, Position, StartAt};
 use georepl_replicator::Change;
 use georepl_replicator::message::Frame;
 use serde::{Deserialize, Serialize};
@@ -15,6 +15,7 @@ use crate::finding::quote;
 use crate::manager::Cause;
 use crate::manager::slots::Access;
 use crate::source::Mode;
+use crate::source::region::moves::record_start;
 
 const CONCURRENT_READS: usize = 32;
 
@@ -117,6 +118,7 @@ impl Admin {
             )));
         }
         if mode.applies() {
+            record_start(&cursor, StartAt::Position(position)).await?;
             match access.replicator() {
                 Some(it) => it.release(position).await.map_err(Error::other)?,
                 None => store(&access, &cursor, Change::Release(position)).await?,

@@ -1,20 +1,18 @@
 //! Lists, pauses, resumes and removes the remotes of topics.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use futures::future::BoxFuture;
-use georepl_replicator::Reason;
+
 use serde::{Deserialize, Serialize};
-use tokio::time::{sleep, timeout};
 
 use super::Admin;
 use super::why::{Assessed, Unopened};
 use crate::error::{Error, ErrorKind};
 use crate::finding::counted;
-use crate::manager::{Cause, State};
+use crate::manager::Cause;
 use crate::region::{Action, Request};
-use crate::source::region::plan_resend;
+
 use crate::source::{Depth, Mode, never_replicated};
 
 /// The remotes that a region's topics are replicated to.
@@ -75,7 +73,7 @@ pub struct RemoteChange {
 
 /// One topic's part of the counts in a [`RemoteChange`].
 #[derive(Default)]
-struct Share {
+pub(super) struct Share {
     backlog: u64,
     quarantined: usize,
     lost: u64,
@@ -175,80 +173,6 @@ impl Admin {
         self.carry_out(plan, async |topic| self.resume(&topic, remote).await).await
     }
 
-    /// Seeks each of these topics, or of all if none is given, to the first entry that the remote has lost.
-    /// The report has those entries as its `backlog`. The source must be a region.
-    ///
-    /// # Errors
-    /// [`ErrorKind::Unconfirmed`] if there is anything to resend, or as for [`pause_remote`](Self::pause_remote).
-    pub async fn resend(
-        &self,
-        remote: &str,
-        topics: &[String],
-        mode: Mode,
-    ) -> Result<RemoteChange, Error> {
-        let region = self.try_region()?;
-        let (mut plan, _) = self.plan_change(remote, topics).await?;
-        let topics = std::mem::take(&mut plan.changed);
-        let plan_one = |topic: String| {
-            Box::pin(async move {
-                self.repeat_handshake(&topic, remote).await?;
-                plan_resend(region, (&topic, remote)).await
-            })
-        };
-        let moves = self.for_topics(&topics, plan_one).await?;
-        plan.backlog = 0;
-        for (topic, planned) in topics.into_iter().zip(moves) {
-            match planned {
-                Ok(Some((_, effect))) => {
-                    plan.backlog += effect.sent_again;
-                    plan.lost += effect.dropped - effect.given_up;
-                    plan.changed.push(topic);
-                }
-                Ok(None) => plan.unchanged.push(topic),
-                Err(error) => drop(plan.failed.insert(topic, error.to_string())),
-            }
-        }
-        if plan.changed.is_empty() || !mode.applies() {
-            return Ok(RemoteChange { done: mode.applies(), ..plan });
-        }
-        let mut cost = format!(
-            "{} of {} would be sent again",
-            counted(plan.backlog, "entry"),
-            counted(plan.changed.len(), "topic")
-        );
-        if plan.lost > 0 {
-            cost += &format!(", and {} that the source has deleted would be given up", plan.lost);
-        }
-        mode.guard(cost)?;
-        self.carry_out(plan, |topic| self.at_owner(Request::new(Action::Resend, &topic, remote)))
-            .await
-    }
-
-    /// An idle replication has no session, so it has not noticed a recent loss.
-    async fn repeat_handshake(&self, topic: &str, remote: &str) -> Result<(), Error> {
-        const TIMEOUT: Duration = Duration::from_secs(10);
-        const POLL_INTERVAL: Duration = Duration::from_millis(50);
-        let idle = self
-            .manager
-            .replication(topic, remote)
-            .filter(|it| it.assessment().state == State::Idle);
-        let Some(replication) = idle else { return Ok(()) };
-        let turn = self.manager.slots().access(topic, remote).await?;
-        replication.reload();
-        drop(turn);
-        let handshake = async {
-            replication.reloaded().await;
-            while replication.why().is_some_and(|why| {
-                matches!(why.reason, Reason::Connecting { .. } | Reason::Stopped(_))
-            }) {
-                sleep(POLL_INTERVAL).await;
-            }
-        };
-        timeout(TIMEOUT, handshake)
-            .await
-            .map_err(|_| Error::other(format!("{remote} does not respond; see georepl why")))
-    }
-
     /// Deletes a remote's cursor from these topics, or from all if none is given. Retention can then
     /// delete the entries that the cursor held back. Nothing is deleted at the remote.
     ///
@@ -280,15 +204,17 @@ impl Admin {
         let find = |topic: String| {
             Box::pin(async move { self.source().find_undelivered(&topic, remote).await })
         };
-        let mut undelivered = Vec::new();
+        let mut undelivered = self.find_lost(remote, &plan.changed).await;
         for (topic, found) in plan.changed.iter().zip(self.for_topics(&plan.changed, find).await?) {
-            undelivered.extend(found?.map(|cause| format!("{topic}: {cause}")));
+            undelivered.extend(found?.map(|cause| (topic.clone(), cause)));
         }
-        if let Some(first) = undelivered.first() {
+        if let Some((topic, cause)) = undelivered.first_key_value() {
             let count = counted(undelivered.len(), "topic");
             return Err(Error::new(
                 ErrorKind::Busy,
-                format!("nothing was removed, because {count} would lose messages; {first}"),
+                format!(
+                    "nothing was removed, because {count} would lose messages; {topic}: {cause}"
+                ),
             ));
         }
         let mode = if mode.applies() { Mode::Force } else { mode };
@@ -419,7 +345,7 @@ impl Admin {
     }
 
     /// Lists the topics that have the remote as `changed`. It also returns each one's counts.
-    async fn plan_change(
+    pub(super) async fn plan_change(
         &self,
         remote: &str,
         topics: &[String],
@@ -453,7 +379,7 @@ impl Admin {
         Ok((plan, shares))
     }
 
-    async fn carry_out<F: Future<Output = Result<bool, Error>>>(
+    pub(super) async fn carry_out<F: Future<Output = Result<bool, Error>>>(
         &self,
         mut plan: RemoteChange,
         change: impl Fn(String) -> F,

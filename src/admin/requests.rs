@@ -4,13 +4,10 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
-use georepl_replicator::failback::announce_resend;
 
 use super::{Admin, CONCURRENT_TOPICS};
 use crate::error::Error;
 use crate::region::{Action, Received, Request};
-use crate::source::Mode;
-use crate::source::region::plan_resend;
 
 /// Requests come in bursts, so the delay doubles from the first to the second.
 const POLL_DELAY_MIN: Duration = Duration::from_millis(50);
@@ -55,16 +52,7 @@ impl Admin {
             match action {
                 Action::Pause => self.set_paused_here(topic, remote, true).await,
                 Action::Resume => self.set_paused_here(topic, remote, false).await,
-                Action::Resend => match plan_resend(self.try_region()?, (topic, remote)).await? {
-                    Some((to, _)) => {
-                        let access = self.manager.slots().access(topic, remote).await?;
-                        let cursor = self.cursor_for(topic, remote, Mode::Force).await?;
-                        cursor.store_progress(announce_resend).await.map_err(Error::other)?;
-                        drop((cursor, access));
-                        self.seek(topic, remote, to, Mode::Force).await.map(|_| true)
-                    }
-                    None => Ok(false),
-                },
+                Action::Resend => self.resend_here((topic, remote)).await,
             }
         })
     }

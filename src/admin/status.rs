@@ -183,6 +183,7 @@ impl Admin {
 
     fn status_boxed<'a>(&'a self, topics: &'a [String]) -> BoxFuture<'a, Result<Status, Error>> {
         Box::pin(async move {
+            self.manager.watches().refresh().await;
             let is_named = !topics.is_empty();
             let topics = self.partitions_of(topics).await?;
             let replicas = match self.source().region() {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt};
+use georepl_replicator::__private::{Comparison, CursorState, Fallback, Standing};
 use georepl_replicator::Source;
 use georepl_replicator::verify::{
     Copied, CopyReader, Digest, Item, Passes, Report, Scan, Series, Stored, VerifyError,
@@ -121,7 +122,10 @@ impl Admin {
                 Some(state) => state,
                 None => self.source().replicated((topic, remote)).await?,
             };
-            // Without the cursor, only the remote shows that it is meant to get other clusters' entries.
+            let cursor = CursorState { local: source.cluster.clone(), remote: remote.into(), log: state.log_id, progress: state.progress.clone(), acknowledged: state.mark_delete, next: state.next };
+let mut watermark = compare_watermark(&cursor, reader, &source, Fallback::None).await;
+if let Some(Ok(found)) = &watermark { state.progress.clone_from(&found.progress); }
+// Without the cursor, only the remote shows that it is meant to get other clusters' entries.
             let lacks_cursor = state.mark_delete.is_none() && self.source().region().is_some();
             if RunOptions::of(&state.progress).forwards
                 || (lacks_cursor && has_relayed(reader, &source).await?)
@@ -156,12 +160,21 @@ impl Admin {
                 passes.compare(series, (originals.boxed(), end), copies, |_, _| on_entry()).await?;
             }
             let mut report = passes.finish();
-            if (state.progress.loss.is_some() || state.is_unchecked) && report.trimmed_at_remote > 0
-            {
-                report.problems.push(
-                    "the remote has lost entries that it had confirmed; see georepl why".into(),
-                );
-            }
+            // Without a later copy, only the watermark tells trimmed entries from lost ones.
+if report.trimmed_at_remote > 0 && report.matched == 0 {
+if watermark.is_none() {
+watermark = compare_watermark(&cursor, reader, &source, Fallback::Handshakes).await;
+}
+match watermark {
+Some(Ok(found)) => state.progress = found.progress,
+Some(Err(cause)) => report.problems.push(format!("cannot tell whether the remote has trimmed its copies or lost them: {cause}")),
+None => {}
+}}
+if state.progress.loss.is_some() {
+let remedy = match self.source().region() { Some(_) => "georepl resend sends them again", None => "the next replication reports where to seek" };
+report.problems.push(format!("{remote} has lost entries that it had confirmed; {remedy}"));
+if cursor.progress.loss.is_none() { self.manager.watches().suspect(remote); }
+}
             report.problems.extend(state.problems);
             #[cfg(feature = "pulsar")]
             if let Some(pulsar) = self.source().pulsar() {
@@ -217,6 +230,22 @@ impl Admin {
         }
         Ok(())
     }
+}
+
+/// `None` if the remote keeps no watermark.
+async fn compare_watermark(
+    cursor: &CursorState,
+    reader: &dyn CopyReader,
+    source: &Source,
+    fallback: Fallback,
+) -> Option<Result<Comparison, String>> {
+    let received = reader.read_watermark(source, fallback).await?;
+    Some(received.and_then(|received| match cursor.compare(&received) {
+        found if found.standing == Standing::Restored => {
+            Err("one side was restored since the last replication".into())
+        }
+        found => Ok(found),
+    }))
 }
 
 /// Whether the source has restored or forwarded another cluster's entry to the remote.

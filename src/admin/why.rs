@@ -72,6 +72,7 @@ impl Admin {
         topics: &'a [String],
     ) -> BoxFuture<'a, Result<Vec<ReplicationStatus>, Error>> {
         Box::pin(async move {
+            self.manager.watches().refresh().await;
             let (topics, is_named) = (self.partitions_of(topics).await?, !topics.is_empty());
             Ok(self.for_topics(&topics, |topic| self.explain(topic, is_named)).await?.concat())
         })
@@ -156,6 +157,8 @@ impl Admin {
                 self.unless_stalled(Box::pin(self.assess_foreign(region, &owner, depth))).await;
             return assessed.map_err(|error| Unopened { error, is_owned_elsewhere: false });
         }
+        // Before the cursors are read, because the question that ends it changes them.
+        let suspects = self.manager.watches().suspects();
         let inspect = async {
             let record = self.inspect(topic, depth).await?;
             if is_named && record.replications.is_empty() {
@@ -183,7 +186,8 @@ impl Admin {
                 return Err(Unopened { error, is_owned_elsewhere });
             }
         };
-        let assess = |(remote, stored): (String, ReplicationRecord)| {
+        let assess = |(remote, mut stored): (String, ReplicationRecord)| {
+            stored.is_unchecked = suspects.contains(&remote);
             let activity = self.manager.replication(topic, &remote).and_then(|it| it.activity());
             let has_rules = has_rules && self.manager.is_in_shard(topic);
             let address = self.manager.address();

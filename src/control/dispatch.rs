@@ -25,7 +25,7 @@ use super::protocol::{
 use super::request::{self, Accepted, ProgressSender, cancellable, report, with_progress};
 use super::{
     autorecovery, consume, copies, cutover, peer, publish, pulsar, replicate, retention, session,
-    source, verify,
+    source, verify, watermarks,
 };
 use crate::config::Location;
 
@@ -123,6 +123,9 @@ async fn execute(
         Command::UpdateRuns(update) => {
             report(owner.region()?.update_runs(update).await.map(|()| true)?)
         }
+        Command::Watermarks { cluster, topics } => {
+            report(watermarks::serve(owner, cluster, topics).await?)
+        }
         Command::IsUnused { topic } => report(owner.region()?.is_unused(&topic).await?),
         Command::Ledger(command) => {
             LedgerServer::of(admin)?.execute(command, inbox, outbox).await?
@@ -198,14 +201,20 @@ async fn execute(
         }
         Command::Remotes => cancellable(inbox, outbox, &progress, admin.remotes()).await?,
         Command::RemoveRemote { remote, topics, run, consent, if_drained } => {
+            let remove = |admin| {
+                let (remote, topics) = (&remote, &topics);
+                async move { remove_drained(&admin, remote, topics, run.mode(consent)).await }
+            };
             let remove = match if_drained {
-                true => remove_drained(admin, &remote, &topics, run.mode(consent)).boxed(),
+                true => watermarks::asking((owner, admin), &remote, remove).boxed(),
                 false => admin.remove_remote(&remote, &topics, run.mode(consent)).boxed(),
             };
             report(with_progress(outbox, progress.subscribe(), Value::clone, remove).await?)
         }
         Command::Resend { remote, topics, run, consent } => {
-            let resend = admin.resend(&remote, &topics, run.mode(consent)).boxed();
+            let (remote, topics, mode) = (&remote, &topics, run.mode(consent));
+            let resend = |admin: Admin| async move { admin.resend(remote, topics, mode).await };
+            let resend = watermarks::asking((owner, admin), remote, resend).boxed();
             report(with_progress(outbox, progress.subscribe(), Value::clone, resend).await?)
         }
         Command::Pause { remote, topics, paused } => {

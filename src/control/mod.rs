@@ -32,6 +32,7 @@ mod socket;
 mod source;
 mod startup;
 mod verify;
+mod watermarks;
 
 pub(crate) use attach::{ATTACH_TIMEOUT, Attached, HANDOVER_TIMEOUT};
 pub(crate) use consume::{ConsumedEntry, decode as decode_entry};

@@ -32,7 +32,7 @@ impl Request {
     /// A request has the oldest version that can express it, so that an older owner serves it.
     pub(crate) fn new(command: Command) -> Self {
         let georepl = match &command {
-            Command::Resend { .. } => VERSION,
+            Command::Resend { .. } | Command::Watermarks { .. } => VERSION,
             _ if command.globs().is_some_and(|it| !it.except.is_empty()) => VERSION,
             Command::Matching { command, .. } => Self::new((**command).clone()).georepl.max(5),
             Command::StorePolicies(_)
@@ -144,6 +144,11 @@ pub(crate) enum Command {
     },
     UpdateRuns(manager::RunUpdate),
     StorePolicies(manager::PolicyRecord),
+    /// What these topics have received from the cluster.
+    Watermarks {
+        cluster: String,
+        topics: Vec<String>,
+    },
     IsUnused {
         topic: String,
     },

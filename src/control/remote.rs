@@ -3,6 +3,7 @@
 //! The owner of a remote region can exit at any time. Each new session therefore looks for the owner
 //! again, and this process becomes the owner if there is none.
 
+use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -11,6 +12,7 @@ use georepl::manager::{
     NameMap, PolicyRecord, Remote, RunUpdate, SchemaHistory, SubscriptionPositions,
     SubscriptionStore,
 };
+use georepl::replicator::__private::{Fallback, Received, Watermarks, read_watermark};
 use georepl::replicator::verify::{Copied, CopyReader, Scan, VerifyError};
 use georepl::replicator::{
     EmbeddedRemote, Limits, OpenError, OpenedSession, Opening, Outgoing, Prepared, RemoteProducer,
@@ -123,18 +125,29 @@ impl Target {
         names: NameMap,
         create_topics: bool,
     ) -> Result<Self, Failure> {
+        if let config::Remote::Region(Location::Directory(directory)) = to
+            && config::is_unused(directory)
+        {
+            let created = Region::builder().name(name).open(directory).await;
+            created.map_err(Failure::failed)?.close().await.map_err(Failure::failed)?;
+        }
+        Self::unconnected(source, name, to, names, create_topics)
+    }
+
+    /// As [`named`](Self::named), but it creates no directory.
+    pub(super) fn unconnected(
+        source: &Owner,
+        name: &str,
+        to: &config::Remote,
+        names: NameMap,
+        create_topics: bool,
+    ) -> Result<Self, Failure> {
         let (remote, region) = match to {
             config::Remote::Peer(to) => (to.named(name)?, None),
             config::Remote::Pulsar(to) => {
                 (pulsar::named(&source.admin, to, name, &names, create_topics)?, None)
             }
             config::Remote::Region(location) => {
-                if let Location::Directory(directory) = location
-                    && config::is_unused(directory)
-                {
-                    let created = Region::builder().name(name).open(directory).await;
-                    created.map_err(Failure::failed)?.close().await.map_err(Failure::failed)?;
-                }
                 let region = Arc::new(RemoteRegion {
                     name: name.to_owned(),
                     location: location.clone(),
@@ -242,6 +255,17 @@ impl RemoteRegion {
         self.route().await
     }
 
+    fn open_error(&self, failure: Failure) -> OpenError {
+        // The address leads to the wrong place, to none, or to a directory that does not open.
+        match failure.exit {
+            Exit::Usage => OpenError::NotWritable(failure.message.into()),
+            Exit::Failed if matches!(self.location, Location::Directory(_)) => {
+                OpenError::NotWritable(failure.message.into())
+            }
+            _ => OpenError::Unreachable(failure.message.into()),
+        }
+    }
+
     async fn ask<T: DeserializeOwned>(
         &self,
         stream: UnixStream,
@@ -337,15 +361,7 @@ impl RemoteProducer for RemoteRegion {
         opening: Opening,
         events: SessionEvents,
     ) -> Result<OpenedSession, OpenError> {
-        // The address leads to the wrong place, to none, or to a directory that does not open.
-        let failed = |failure: Failure| match failure.exit {
-            Exit::Usage => OpenError::NotWritable(failure.message.into()),
-            Exit::Failed if matches!(self.location, Location::Directory(_)) => {
-                OpenError::NotWritable(failure.message.into())
-            }
-            _ => OpenError::Unreachable(failure.message.into()),
-        };
-        match self.verified_route().await.map_err(failed)? {
+        match self.verified_route().await.map_err(|it| self.open_error(it))? {
             Route::InProcess(region) => {
                 let asked = match &*self.ownership.lock().await {
                     Ownership::ThisProcess(owner)
@@ -360,6 +376,38 @@ impl RemoteProducer for RemoteRegion {
             Route::Socket(stream) => session::open(&self.location, stream, opening, events).await,
         }
     }
+
+    async fn list_watermarks(
+        &self,
+        cluster: &Arc<str>,
+        topics: &[Arc<str>],
+    ) -> Result<Option<Watermarks>, OpenError> {
+        match self.verified_route().await.map_err(|it| self.open_error(it))? {
+            Route::InProcess(region) => {
+                EmbeddedRemote::new(region).list_watermarks(cluster, topics).await
+            }
+            Route::Socket(stream) => {
+                let topics = topics.iter().map(ToString::to_string).collect();
+                match self
+                    .ask(stream, Command::Watermarks { cluster: cluster.to_string(), topics })
+                    .await
+                {
+                    Err(error) if is_unknown(&error) => Ok(None),
+                    listed => {
+                        listed.map_err(|error| OpenError::Unreachable(error.to_string().into()))
+                    }
+                }
+            }
+        }
+    }
+
+    /// Each owner creates the socket anew. Connecting would take over a region that an operator has stopped.
+    async fn connection_id(&self, _: &Arc<str>) -> Result<Option<u64>, OpenError> {
+        let socket =
+            tokio::fs::metadata(Region::socket_in(&self.location.socket_directory())).await;
+        let socket = socket.map_err(|error| OpenError::Unreachable(error.to_string().into()))?;
+        Ok(Some(((socket.mtime() << 32) ^ socket.mtime_nsec()).cast_unsigned()))
+    }
 }
 
 #[async_trait]
@@ -369,6 +417,14 @@ impl CopyReader for RemoteRegion {
             Route::InProcess(region) => region.copies(source).await,
             Route::Socket(stream) => copies::request(&self.location, stream, source).await,
         }
+    }
+
+    async fn read_watermark(
+        &self,
+        source: &Source,
+        fallback: Fallback,
+    ) -> Option<Result<Received, String>> {
+        read_watermark(self, source, fallback).await
     }
 }
 
@@ -426,9 +482,7 @@ impl SubscriptionStore for RemoteRegion {
             Route::InProcess(region) => region.update_runs(update).await,
             Route::Socket(stream) => {
                 match self.ask::<bool>(stream, Command::UpdateRuns(update)).await {
-                    Err(error) if UNKNOWN.iter().any(|it| error.to_string().starts_with(it)) => {
-                        Err(Error::other(RunUpdate::UNSUPPORTED))
-                    }
+                    Err(error) if is_unknown(&error) => Err(Error::other(RunUpdate::UNSUPPORTED)),
                     updated => updated.map(drop),
                 }
             }
@@ -443,6 +497,10 @@ impl SubscriptionStore for RemoteRegion {
             }
         }
     }
+}
+
+fn is_unknown(error: &Error) -> bool {
+    UNKNOWN.iter().any(|it| error.to_string().starts_with(it))
 }
 
 fn other(failure: Failure) -> Error {

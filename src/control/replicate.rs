@@ -349,7 +349,11 @@ async fn open_any(owner: &Owner, request: &ReplicateRequest) -> Result<(), NotRe
     if *until == Until::Stopped && !settings.patterns.is_empty() && owner.region().is_ok() {
         return Ok(());
     }
-    let open = async |name: String| Ok(owner.admin.require_topic(&name).await?);
+    let open = async |name: String| match owner.region() {
+        // Opening writes, and a single run may have nothing to send.
+        Ok(_) if *until == Until::End => Ok(owner.admin.inspect_topic(&name).await.map(drop)?),
+        _ => Ok(owner.admin.require_topic(&name).await?),
+    };
     let Err(failure) = first_success(topics, open).await else { return Ok(()) };
     if owner.admin.manager().has_pulsar_source() {
         return Err(NotReady::Fatal(failure));

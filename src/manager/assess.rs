@@ -10,6 +10,7 @@ use georepl_replicator::{Diagnosis, Reason as Stall, TextCause, Why};
 
 use crate::error::{Error, ErrorKind};
 use crate::finding::{Finding, Remedy, counted};
+use crate::source::region::stops::UNCHECKED;
 use crate::source::{ReplicationRecord, Stop};
 
 /// A start that has failed this often in a row will not succeed by itself. That takes about 7 s.
@@ -197,7 +198,7 @@ pub(crate) fn assess(
     let is_lasting = |problem: &Error| is_unattended || problem.kind() != ErrorKind::Unreachable;
     let unfinished = match reason.state() {
         State::Replicating => None,
-        _ if record.is_unchecked => Some(format!(
+        _ if record.is_unchecked && record.loss.is_none() => Some(format!(
             "{} has lost data, and this topic was not compared with it since",
             subject.remote
         )),
@@ -290,7 +291,11 @@ impl Subject<'_> {
         if record.lacks_position && record.cursor.mark_delete.is_some() {
             found.detail += ", and no position is stored";
         }
-        if let Some(stop @ Stop { ago, reason, why }) = &record.stop {
+        if let Some(stop) =
+            record.stop.as_ref().filter(|it| it.reason.as_deref() == Some(UNCHECKED))
+        {
+            found = found.and(note(stop.why.clone()));
+        } else if let Some(stop @ Stop { ago, reason, why }) = &record.stop {
             let reason = reason.as_ref().map(|it| format!("with reason {it} ")).unwrap_or_default();
             let detail = format!("the last one stopped {reason}{} ago: {why}", approximate(*ago));
             found = found.and(note(detail).variant(variant_of(stop)));

@@ -16,6 +16,7 @@ use super::replication::Replication;
 use super::slots::Slots;
 use super::supervisor::Supervisor;
 use super::survey::Survey;
+use super::watermarks::{RemoteWatch, Watches};
 use crate::error::Error;
 use crate::pattern::Pattern;
 use crate::source::TopicSource;
@@ -38,6 +39,7 @@ pub(super) struct Context {
     pub(super) metrics: Metrics,
     pub(super) losses: Arc<Losses>,
     pub(super) survey: Survey,
+    pub(super) watches: Watches,
     pub(super) filter: Mutex<Option<TopicFilter>>,
     pub(super) sharding: std::sync::OnceLock<super::shard::Sharding>,
     /// A warning about the other shards.
@@ -57,6 +59,7 @@ impl Context {
             rule_errors: Mutex::default(),
             losses: losses.clone(),
             survey: Survey::new(source.clone(), slots.clone(), metrics.clone(), losses),
+            watches: Watches::default(),
             filter: Mutex::default(),
             address: Mutex::default(),
             sharding: <_>::default(),
@@ -70,7 +73,7 @@ impl Context {
     }
 
     pub(super) fn start(
-        &self,
+        self: &Arc<Self>,
         topic: Arc<str>,
         remote: &Remote,
         options: Options,
@@ -98,6 +101,7 @@ impl Context {
             source,
             remote: remote.clone(),
             quota: self.quota(remote.name()),
+            watch: self.watch(remote),
             options,
             replication: replication.clone(),
             sharding: self.sharding.get().cloned(),
@@ -106,6 +110,15 @@ impl Context {
         };
         Supervisor::spawn(job, hold, slot);
         Ok(replication)
+    }
+
+    fn watch(self: &Arc<Self>, remote: &Remote) -> Option<Arc<RemoteWatch>> {
+        let (region, context) = (self.source.region()?, Arc::downgrade(self));
+        let may_own =
+            move |topic: &str| context.upgrade().is_some_and(|it| it.accepts(topic) == Ok(true));
+        self.watches.get_or_create(remote, || {
+            RemoteWatch::new(region.clone(), remote.clone(), self.slots.clone(), Box::new(may_own))
+        })
     }
 
     pub(super) fn quota(&self, remote: &str) -> Arc<Quota> {

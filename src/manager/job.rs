@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use super::options::Options;
 use super::remote::{Quota, Remote};
 use super::replication::{Phase, Replication};
+use super::watermarks::RemoteWatch;
 use crate::error::Error;
 use crate::source::{Link, TopicSource};
 
@@ -17,6 +18,8 @@ pub(crate) struct Job {
     pub(super) source: Arc<dyn TopicSource>,
     pub(super) remote: Remote,
     pub(super) quota: Arc<Quota>,
+    /// From a region to a remote that keeps watermarks.
+    pub(super) watch: Option<Arc<RemoteWatch>>,
     pub(super) options: Options,
     pub(super) replication: Replication,
     pub(super) sharding: Option<super::shard::Sharding>,

@@ -37,6 +37,7 @@ mod start;
 mod supervisor;
 mod survey;
 mod transfer;
+pub(crate) mod watermarks;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -500,6 +501,10 @@ impl Manager {
     pub(crate) fn expect_removal(&self, link: Link<'_>) {
         self.0.context.survey.forget_backlog(link);
         self.slots().forget_failure(link);
+    }
+
+    pub(crate) fn watches(&self) -> &watermarks::Watches {
+        &self.0.context.watches
     }
 
     pub(crate) fn slots(&self) -> &Slots {

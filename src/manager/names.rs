@@ -4,6 +4,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use georepl_replicator::__private::{Fallback, Received};
 use georepl_replicator::verify::{Copied, CopyReader, Digest, Scan, VerifyError};
 use georepl_replicator::{Schema, SchemaError, SchemaSource, Source};
 
@@ -179,6 +180,15 @@ impl CopyReader for Renamed<Arc<dyn CopyReader>> {
     async fn unplaced(&self, source: &Source) -> Result<Vec<Digest>, VerifyError> {
         let topic = self.0.apply(&source.topic).into();
         self.1.unplaced(&Source { cluster: source.cluster.clone(), topic }).await
+    }
+
+    async fn read_watermark(
+        &self,
+        source: &Source,
+        fallback: Fallback,
+    ) -> Option<Result<Received, String>> {
+        let topic = self.0.apply(&source.topic).into();
+        self.1.read_watermark(&Source { cluster: source.cluster.clone(), topic }, fallback).await
     }
 
     async fn differences(&self, topic: &str, partitions: u32) -> Result<Vec<String>, VerifyError> {

@@ -115,14 +115,12 @@ impl Reconciler {
             storing: None,
         };
         let run = async move {
-            let follow_losses = surveyed.source.region().map(|region| region.follow_losses());
             tokio::select! {
                 () = task.run(received, freed) => {}
                 () = Box::pin(surveyed.survey.run(|topic| surveyed.accepts(topic) == Ok(true))) => {}
                 () = Box::pin(survey_unmatched(&surveyed)) => {}
                 () = Box::pin(other_shards::watch(&surveyed)) => {}
                 () = Box::pin(surveyed.losses.take_over(surveyed.source.region())) => {}
-                Some(never) = Box::pin(OptionFuture::from(follow_losses)) => match never {},
             }
         };
         Self { context, requests, task: tokio::spawn(run) }

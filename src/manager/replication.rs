@@ -188,7 +188,7 @@ impl Replication {
     ///
     /// # Errors
     /// The replication was stopped or has failed for good, or either side has lost data.
-    /// Without traffic, a loss at the remote is noticed only at the next periodic handshake.
+    /// Without traffic, a loss at the remote is noticed only on a new connection, or periodically.
     pub async fn drained(&self) -> Result<(), Error> {
         let mut state = self.0.state.subscribe();
         loop {
@@ -386,6 +386,15 @@ impl Replication {
             (state.last.why, state.last.backlog) = (why.to_string(), Some(why.why.backlog));
         });
         self.report_losses();
+    }
+
+    /// Ends a single run that has needed no replicator.
+    pub(super) fn found_unchanged(&self) {
+        self.change(|state| {
+            state.enter(Phase::Stopped);
+            state.last.backlog = Some(0);
+            state.last.why = "0 entries behind: the remote has the last entry".into();
+        });
     }
 
     pub(super) fn wake(&self) {

@@ -9,6 +9,11 @@ use crate::error::Error;
 /// A transfer from a region. The supervisor calls the methods in this order.
 #[async_trait]
 pub(crate) trait RegionTransfer: Send + Sync {
+    /// Whether it has work without a backlog.
+    async fn carries_records(&self) -> Result<bool, Error> {
+        Ok(false)
+    }
+
     /// Creates what the remote lacks. The topic may have no cursor yet.
     async fn prepare_remote(&self) -> Result<(), Error> {
         Ok(())

@@ -1,6 +1,5 @@
 //! `Region`: opens, deletes and closes topics.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,8 +10,9 @@ use georepl_cursor::{
     ChangeError, CloseError, DeleteError, EntryCache, ManagedLedger, ManagedLedgerConfig, Refusal,
     Retention, topic_exists, topics,
 };
+use georepl_replicator::__private::Received;
 use georepl_replicator::{
-    EmbeddedSchemas, EmbeddedTopic, EmbeddedTopicConfig, EmbeddedTopics, OpenError,
+    EmbeddedSchemas, EmbeddedTopic, EmbeddedTopicConfig, EmbeddedTopics, OpenError, Source,
 };
 use georepl_storage::autorecovery::{self, AutoRecovery};
 use georepl_storage::fault::FaultTransport;
@@ -90,8 +90,7 @@ pub struct Region {
     pub(super) closed: Notify,
     pub(super) events: Events,
     pub(super) holds: Holds,
-    /// By remote, as this process has last read them.
-    pub(super) remote_losses: watch::Sender<Option<BTreeMap<String, u64>>>,
+
     pub(super) replica_health: parking_lot::Mutex<Arc<ReplicaHealth>>,
     /// Bounds the storage reads of all clients, and so the memory of those in progress.
     pub(super) client_reads: Arc<Semaphore>,
@@ -223,7 +222,7 @@ impl Region {
             closed: Notify::new(),
             replicating_owners: std::sync::OnceLock::new(),
             events: Events::default(),
-            remote_losses: watch::Sender::default(),
+
             replica_health: parking_lot::Mutex::default(),
             client_reads: Arc::new(Semaphore::new(CLIENT_READS_MAX)),
             holds,
@@ -311,7 +310,7 @@ impl Region {
         self.disk().and_then(HeldDisk::gone)
     }
 
-    fn disk(&self) -> Option<&HeldDisk> {
+    pub(super) fn disk(&self) -> Option<&HeldDisk> {
         match &self.tenure {
             Tenure::Directory(disk) => Some(disk),
             Tenure::Memory | Tenure::Claims(_) => None,
@@ -554,6 +553,10 @@ impl EmbeddedTopics for Region {
     async fn topic(&self, name: &str) -> Result<EmbeddedTopic, Arc<str>> {
         let topic = self.topic_or(name, Absent::Create).await.map_err(message)?;
         Ok(topic.expect("a missing topic is created"))
+    }
+
+    async fn received_from(&self, source: Source) -> Option<Result<Received, String>> {
+        Some(self.received(&source).await.map_err(|error| error.to_string()))
     }
 
     async fn topic_to_receive(&self, name: &str) -> Result<EmbeddedTopic, OpenError> {

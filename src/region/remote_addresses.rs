@@ -1,22 +1,66 @@
-//! Where each remote last agreed with a cursor. Only the commands that reports suggest use it.
+//! Where each remote was last reached. Suggested commands use that, and so does `resend` without a daemon.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::handle::Region;
 
-const KEY: &str = "remote-addresses";
+const AGREED: &str = "remote-addresses";
+const WITH_LOSS: &str = "loss-addresses";
 
 type Addresses = BTreeMap<String, String>;
+
+/// What a remote has shown at an address.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Contact {
+    /// It agrees with a cursor.
+    Agreed,
+    /// It has lost entries. The address may be mistyped, so no report suggests it.
+    Loss,
+}
 
 impl Region {
     /// `None` also if it cannot be read. The suggested command then asks the operator for it.
     pub(crate) async fn address_of(&self, remote: &str) -> Option<String> {
-        self.read_json::<Addresses>(KEY).await.ok()?.0.remove(remote)
+        self.read_json::<Addresses>(AGREED).await.ok()?.0.remove(remote)
     }
 
-    pub(crate) async fn record_address(&self, remote: &str, address: &str) -> Result<(), Arc<str>> {
-        let record = |all: &mut Addresses| drop(all.insert(remote.into(), address.into()));
-        self.update_json(KEY, record).await.map(drop)
+    /// The address of the last contact. A remote may have been restored at a new one.
+    pub(crate) async fn last_address_of(&self, remote: &str) -> Result<Option<String>, Arc<str>> {
+        match self.read_json::<Addresses>(WITH_LOSS).await?.0.remove(remote) {
+            None => {
+                let agreed = self.read_json::<Addresses>(AGREED).await?.0.remove(remote);
+                Ok(agreed.or_else(|| self.neighbour(remote)))
+            }
+            found => Ok(found),
+        }
+    }
+
+    /// The region of this name beside this one's directory. Versions up to 0.1.3 stored no address, and
+    /// their `resend` needed none.
+    fn neighbour(&self, name: &str) -> Option<String> {
+        let directory = self.disk()?.directory().with_file_name(name);
+        (Self::name_in(&directory)? == name).then(|| directory.display().to_string())
+    }
+
+    pub(crate) async fn record_address(
+        &self,
+        remote: &str,
+        address: &str,
+        contact: Contact,
+    ) -> Result<(), Arc<str>> {
+        let insert = |all: &mut Addresses| drop(all.insert(remote.into(), address.into()));
+        if contact == Contact::Loss {
+            return self.update_json(WITH_LOSS, insert).await.map(drop);
+        }
+        self.update_json(AGREED, insert).await?;
+        self.update_json(WITH_LOSS, |all: &mut Addresses| drop(all.remove(remote))).await.map(drop)
+    }
+
+    /// How many of the remote's losses version 0.1.3 has counted. Later versions count none.
+    #[doc(hidden)]
+    pub async fn losses_of(&self, remote: &str) -> Result<u64, Arc<str>> {
+        let (counts, _) = self.read_json::<BTreeMap<String, u64>>("remote-losses").await?;
+        Ok(counts.get(remote).copied().unwrap_or(0))
     }
 }

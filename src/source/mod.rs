@@ -57,8 +57,8 @@ pub(crate) struct Replicated {
     /// A Pulsar source's ledgers. A scan may end before them.
     #[cfg(feature = "pulsar")]
     pub(crate) ledgers: georepl_replicator::pulsar::source::Ledgers,
-    /// See [`ReplicationRecord::is_unchecked`].
-    pub(crate) is_unchecked: bool,
+    /// The first entry of a region's backlog.
+    pub(crate) next: Option<Position>,
     /// What a comparison of the retained entries cannot show.
     pub(crate) problems: Vec<String>,
     /// The topic was replicated without subscriptions, so a remote may have deleted it as inactive.
@@ -154,10 +154,7 @@ pub(crate) trait TopicSource: Send + Sync {
     async fn find_undelivered(&self, topic: &str, remote: &str) -> Result<Option<String>, Error> {
         let record = self.inspect(topic, Depth::Replications).await?.replications.remove(remote);
         let is_drained = record.is_some_and(|it| {
-            it.cursor.backlog.is_some()
-                && it.undelivered() == 0
-                && it.loss.is_none()
-                && !it.is_unchecked
+            it.cursor.backlog.is_some() && it.undelivered() == 0 && it.loss.is_none()
         });
         Ok((!is_drained).then(|| format!("{remote} may lack messages; see georepl why")))
     }

@@ -72,7 +72,7 @@ pub(crate) struct ReplicationRecord {
     pub(crate) warning: Option<Finding>,
     /// The entries that the remote or the source has lost, until an operator resolves that.
     pub(crate) loss: Option<Finding>,
-    /// Another topic has shown that the remote has lost data, and this one has had no handshake since.
+    /// Another topic has shown that the remote has lost data, and this process is still asking about the others.
     pub(crate) is_unchecked: bool,
     /// The cursor has not reached the end of its restore.
     pub(crate) is_restoring: bool,

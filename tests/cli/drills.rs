@@ -2,6 +2,7 @@
 
 use tempfile::TempDir;
 
+use super::site::copy_files;
 use super::{georepl, words};
 
 struct Regions(TempDir);
@@ -28,6 +29,12 @@ impl Regions {
     fn send(&self, topic: &str, to: &str) {
         self.run(&format!("publish --region west {topic} --input lines"), 0);
         self.run(&format!("replicate --from west --to {to} --all"), 0);
+    }
+
+    /// Backs a region up, or restores it.
+    fn copy(&self, from: &str, to: &str) {
+        let [from, to] = [from, to].map(|it| self.0.path().join(it).display().to_string());
+        copy_files(&from, &to);
     }
 
     fn orders(&self, region: &str) -> usize {
@@ -84,4 +91,44 @@ fn topic_that_a_reverted_mapping_has_sent_elsewhere_is_reported() {
     regions.run("replicate --from west --to east --all", 1);
     assert!(regions.run("status --region west payments", 1).contains("same mapping"));
     regions.run("status --region west orders", 0);
+}
+
+#[test]
+fn resend_after_a_restore_of_the_source_ignores_the_reused_positions() {
+    let regions = Regions::new();
+    regions.copy("west", "west.backup");
+    (0..3).for_each(|_| regions.send("orders", "east"));
+    regions.copy("east", "east.backup");
+    regions.copy("west.backup", "west");
+    regions.run("replicate --from west --to east --all", 1);
+    regions.run("seek --region west orders --remote east --to latest --yes", 0);
+    (0..3).for_each(|_| regions.send("orders", "east"));
+
+    regions.copy("east.backup", "east");
+    assert!(regions.run("resend --region west --remote east --yes", 0).starts_with("15 entries"));
+    regions.run("replicate --from west --to east --all", 0);
+    assert_eq!(regions.orders("east"), 35);
+}
+
+#[test]
+fn commands_ask_a_remote_that_has_trimmed_everything_and_then_lost_the_rest() {
+    let regions = Regions::new();
+    regions.run("topic retention --region east orders --time 0s --yes", 0);
+    regions.run("topic trim --region east orders", 0);
+    regions.run("topic retention --region east orders --time 7d --yes", 0);
+    regions.run("verify --from west --to east", 0);
+    regions.copy("east", "east.backup");
+    regions.send("orders", "east");
+    regions.copy("east.backup", "east");
+    assert!(regions.run("verify --from west --to east", 1).contains("(5 entries) are missing"));
+    regions.run("remote remove --region west east --if-drained", 4);
+
+    std::fs::remove_dir_all(regions.0.path().join("east")).unwrap();
+    assert!(regions.run("resend --region west --remote east --yes", 1).contains("cannot ask east"));
+    assert!(!regions.0.path().join("east").exists());
+    regions.run("replicate --from west --to east.backup --all", 1);
+    regions.run("topic retention --region west orders --time 0s --yes", 0);
+    regions.run("resend --region west --remote east --yes", 0);
+    regions.run("replicate --from west --to east.backup --all", 0);
+    assert_eq!(regions.orders("east.backup"), 5);
 }

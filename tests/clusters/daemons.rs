@@ -92,6 +92,7 @@ fn daemons_divide_the_topics_and_take_over_from_a_killed_one() {
 
     // Any process reads and pauses the topics of both daemons.
     let verify = ["verify", "--from", &address, "--to", &format!("georepl://{}", east.listener())];
+    topics.iter().for_each(|topic| assert_eq!(east.read(topic, 20), lines(0, 20)));
     let paused = user.report(&["pause", "--region", &address, "--remote", "east"]);
     assert_eq!(paused["changed"].as_array().unwrap().len(), TOPICS);
     let why = first.http().send("GET /v1/why").json();
@@ -99,6 +100,12 @@ fn daemons_divide_the_topics_and_take_over_from_a_killed_one() {
         why.as_array().unwrap().iter().filter(|it| it["reason"] == "paused").count(),
         TOPICS
     );
+    // One resend covers the paused topics of both daemons.
+    for topic in &topics {
+        east.http().send(&format!("DELETE {}?force=true", topic_path(topic))).json();
+    }
+    let resent = user.report(&["resend", "--region", &address, "--remote", "east", "--yes"]);
+    assert_eq!(resent["changed"].as_array().unwrap().len(), TOPICS, "{resent}");
     user.answer(&["resume", "--region", &address, "--remote", "east"]);
     until("the comparison", || user.run(&verify).status.success().then_some(()));
     assert_eq!(first.read(shares[1].first().unwrap(), 20), lines(0, 20));

@@ -3,6 +3,8 @@
 mod history;
 mod mesh;
 mod reports;
+mod standby;
+mod watermarks;
 
 use std::sync::Arc;
 use std::time::Duration;

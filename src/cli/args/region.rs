@@ -276,8 +276,8 @@ Examples:
     Resume(PauseArgs),
     /// Send again what a remote has lost, in all topics.
     ///
-    /// It seeks each topic to the first entry that the remote lacks. A daemon then sends the entries;
-    /// without one, run replicate before and after it.
+    /// It asks the remote what it has, and seeks each topic to the first lost entry. A daemon then sends
+    /// the entries; without one, run replicate afterwards. It exits with 1 if it cannot ask about a topic.
     #[command(after_help = "\
 Examples:
   georepl resend --region data/west --remote east --dry-run

@@ -59,7 +59,7 @@ fn resent(out: &mut dyn Write, report: &RemoteChange) -> io::Result<Health> {
     let will = if *done { "will" } else { "would" };
     writeln!(
         out,
-        "{} of {} {will} be sent to {remote} again; no known loss in {}",
+        "{} of {} {will} be sent to {remote} again; it has lost nothing of {}",
         counted(*backlog, "entry"),
         counted(changed.len(), "topic"),
         counted(unchanged.len(), "topic")

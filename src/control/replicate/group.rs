@@ -29,7 +29,7 @@ pub(super) struct Group<'a> {
     remote: &'a Remote,
     options: Options,
     until: Until,
-    restores: bool,
+
     /// Set if topics that are created later join the group.
     selection: Option<Selection>,
     members: Vec<Member>,
@@ -37,8 +37,6 @@ pub(super) struct Group<'a> {
     index: HashMap<String, usize>,
     /// All replications have finished by themselves.
     has_ended: bool,
-    /// The remote's losses before the start.
-    losses: Option<u64>,
 }
 
 struct Member {
@@ -60,24 +58,13 @@ impl<'a> Group<'a> {
         let (options, until) = (request.options(manager.has_pulsar_source()), request.until);
         let selection = selection.filter(|_| until == Until::Stopped);
         let (members, index) = Default::default();
-        Self {
-            manager,
-            remote,
-            options,
-            until,
-            selection,
-            members,
-            index,
-            has_ended: false,
-            restores: request.settings.restore,
-            losses: None,
-        }
+        Self { manager, remote, options, until, selection, members, index, has_ended: false }
     }
 
     /// Starts the topics, and waits for an operation that has locked one. Cancel-safe.
     pub(super) async fn start(&mut self, topics: &[String]) {
         let Self { manager, remote, options, .. } = *self;
-        self.losses = remote_losses(self.manager, self.remote).await;
+
         let deadline = Instant::now() + OPERATION_TIMEOUT;
         for topic in topics.iter().filter(|topic| manager.is_in_shard(topic)) {
             self.add(topic.clone(), options);
@@ -140,8 +127,7 @@ impl<'a> Group<'a> {
                         self.has_ended = true;
                         return Ok(());
                     }
-                    let has_new_loss = remote_losses(self.manager, self.remote).await != self.losses;
-                    self.recheck(has_new_loss && !self.restores);
+                    self.recheck();
                     continue;
                 }
                 () = inbox.end() => break Ok(()),
@@ -227,13 +213,11 @@ impl<'a> Group<'a> {
         }
     }
 
-    /// Runs the topics again that the remote may have lost, or whose backlog it may have expired, while
-    /// it got the others.
-    fn recheck(&mut self, has_new_loss: bool) {
+    /// Runs the topics again whose backlog the remote may have expired while it got the others.
+    fn recheck(&mut self) {
         for member in &mut self.members {
             let is_due = |it: &Replication| {
-                (has_new_loss || it.since_expiry_check() > Some(RECHECK_AFTER))
-                    && it.progress().failed.is_none()
+                it.since_expiry_check() > Some(RECHECK_AFTER) && it.progress().failed.is_none()
             };
             if member.started.as_ref().is_ok_and(is_due) {
                 member.earlier = member.progress();
@@ -245,10 +229,6 @@ impl<'a> Group<'a> {
     fn started(&self) -> impl Iterator<Item = &Replication> {
         self.members.iter().flat_map(|member| &member.started)
     }
-}
-
-async fn remote_losses(manager: &Manager, remote: &Remote) -> Option<u64> {
-    manager.source_region()?.losses_of(remote.name()).await.ok()
 }
 
 async fn finished(members: &[Member]) {

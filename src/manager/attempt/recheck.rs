@@ -1,4 +1,5 @@
-//! When a replication that sends nothing repeats its handshake.
+//! When a replication that sends nothing repeats its handshake. It needs none while the remote
+//! reports its watermarks on request.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -14,10 +15,19 @@ use crate::manager::options::Options;
 const RECHECK_AFTER_TIMEOUTS: [u32; 3] = [5, 25, 120];
 const RECHECK_SPACING: Duration = Duration::from_millis(200);
 
-/// Only a handshake reveals that the remote has lost the topic or was restored.
+/// The handshake reveals that the remote has lost the topic or was restored.
 pub(crate) async fn due(job: &Job, rechecks: usize) {
-    sleep(delay(job, rechecks)).await;
+    wait(job, rechecks).await;
     turn(job).await;
+}
+
+async fn wait(job: &Job, rechecks: usize) {
+    loop {
+        sleep(delay(job, rechecks)).await;
+        if !job.watch.as_ref().is_some_and(|watch| watch.is_answering()) {
+            return;
+        }
+    }
 }
 
 /// Restarts a replicator that sends nothing, for a new handshake. Filtered entries may keep it
@@ -27,7 +37,7 @@ pub(crate) async fn while_quiet(job: &Job, replicator: &Replicator) -> Infallibl
     loop {
         let sends = replicator.accounting().sends;
         let is_quiet = || !job.options.until_drained && replicator.accounting().sends == sends;
-        sleep(delay(job, rechecks)).await;
+        wait(job, rechecks).await;
         if !is_quiet() {
             rechecks = 0;
             continue;
@@ -66,8 +76,13 @@ async fn turn(job: &Job) {
 
 fn delay(job: &Job, rechecks: usize) -> Duration {
     let timeouts = RECHECK_AFTER_TIMEOUTS[rechecks.min(RECHECK_AFTER_TIMEOUTS.len() - 1)];
-    let unit = Some(job.options.idle_timeout).filter(|it| !it.is_zero());
-    let delay = unit.unwrap_or_else(|| Options::new().idle_timeout).saturating_mul(timeouts);
+    let delay = unit(job).saturating_mul(timeouts);
     let can_tell = job.remote.producer.keeps_watermark() || job.remote.diagnostics.is_some();
     if can_tell { delay } else { Duration::MAX }
+}
+
+/// The idle timeout, or its default if it is turned off.
+pub(crate) fn unit(job: &Job) -> Duration {
+    let timeout = Some(job.options.idle_timeout).filter(|it| !it.is_zero());
+    timeout.unwrap_or_else(|| Options::new().idle_timeout)
 }

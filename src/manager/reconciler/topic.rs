@@ -121,7 +121,12 @@ impl Topic {
     }
 
     /// Starts the replication, or updates its rate if it is running. Returns whether it started.
-    fn run(&mut self, context: &Context, remote: Remote, options: Options) -> Result<bool, Error> {
+    fn run(
+        &mut self,
+        context: &Arc<Context>,
+        remote: Remote,
+        options: Options,
+    ) -> Result<bool, Error> {
         if let Some(running) = self.running.iter_mut().find(|it| it.remote.is_same(&remote)) {
             if running.options.rate != options.rate {
                 running.replication.set_rate(options.rate);

@@ -1,22 +1,21 @@
-//! Passes on what a replicator's handshakes show: a loss to the region's other topics, and a gap to the reports.
+//! Passes on what a replicator's handshakes show: a loss to the remote's watch, and a gap to the reports.
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+
 use std::time::Duration;
 
 use georepl_cursor::{ManagedCursor, Progress};
-use georepl_replicator::{EmbeddedTopic, Replicator, State, failback};
+use georepl_replicator::{EmbeddedTopic, Reason, Replicator, State, failback};
 use tokio::time::timeout;
 
-use crate::error::Error;
 use crate::manager::job::Job;
 use crate::manager::stall;
-use crate::region::Region;
+use crate::region::{Contact, Region};
+use crate::source::region::loss;
 use crate::source::region::restores::Restores;
-use crate::source::region::{checks, loss};
 
-/// While a gap is open, or a write has failed.
+/// While a gap is open.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const GAP: &str =
     "one side lacks some of the lost region's messages; georepl why shows how to send them";
@@ -26,8 +25,7 @@ pub(super) struct Evidence<'a> {
     pub(super) region: &'a Region,
     pub(super) topic: EmbeddedTopic,
     pub(super) cursor: Arc<ManagedCursor>,
-    /// The remote's losses that the replicator's handshakes follow.
-    pub(super) losses: &'a AtomicU64,
+
     pub(super) known: Known,
 }
 
@@ -68,10 +66,7 @@ impl Evidence<'_> {
     /// Returns whether only another handshake can change the result. Cancel-safe.
     pub(super) async fn pass_on(&mut self, replicator: &Replicator) -> bool {
         let Job { remote, options, replication, .. } = self.job;
-        let recorded = Box::pin(self.record(replicator)).await;
-        if let Err(error) = &recorded {
-            tracing::debug!(topic = self.job.topic(), "cannot record the handshake: {error}");
-        }
+        Box::pin(self.record(replicator)).await;
         let state = &self.topic.restore_state();
         let gap = Restores {
             state,
@@ -88,34 +83,36 @@ impl Evidence<'_> {
         } else if has_gap && !options.restore {
             replication.add_notice(GAP);
         }
-        recorded.is_ok() && !has_gap
+        !has_gap
     }
 
-    async fn record(&mut self, replicator: &Replicator) -> Result<(), Error> {
-        let (ledger, remote) = (self.topic.ledger(), self.job.remote.name());
+    async fn record(&mut self, replicator: &Replicator) {
         let has_agreed = replicator.state() == State::Started
             || replicator.is_idle()
             || stall::is_complete(&replicator.why());
         let now = Known::of(&self.cursor.progress());
-        let is_news = now.shows_loss_since(self.known);
-        if is_news {
-            let losses = self.region.record_loss(remote, checks::read(ledger, remote).await).await;
-            self.losses.store(losses.map_err(Error::other)?, Ordering::Relaxed);
+        if let Some(watch) = &self.job.watch
+            && now.shows_loss_since(self.known)
+        {
+            watch.suspect();
         }
         self.known = now;
-        let losses = self.losses.load(Ordering::Relaxed);
-        if losses > 0 && (has_agreed || is_news) {
-            checks::record(ledger, remote, losses).await?;
+        let why = replicator.why();
+        if matches!(why.reason, Reason::RemoteBehind { .. }) {
+            record_address(self.job, self.region, Contact::Loss).await;
+        } else if has_agreed && !stall::is_blocked(&why) {
+            record_address(self.job, self.region, Contact::Agreed).await;
         }
-        // A mistyped address, or another cluster of this name, must not replace the right one.
-        if has_agreed
-            && !stall::is_blocked(&replicator.why())
-            && let Ok(mut unrecorded) = self.job.remote.unrecorded_address.try_lock()
-            && let Some(address) = &*unrecorded
-        {
-            self.region.record_address(remote, address).await.map_err(Error::other)?;
-            *unrecorded = None;
-        }
-        Ok(())
+    }
+}
+
+/// After a failure, the next handshake tries again.
+pub(super) async fn record_address(job: &Job, region: &Region, contact: Contact) {
+    let Ok(mut unrecorded) = job.remote.unrecorded_address.try_lock() else { return };
+    let Some(address) = &*unrecorded else { return };
+    match region.record_address(job.remote.name(), address, contact).await {
+        Ok(()) if contact == Contact::Agreed => *unrecorded = None,
+        Ok(()) => {}
+        Err(error) => tracing::debug!("cannot record the remote's address: {error}"),
     }
 }

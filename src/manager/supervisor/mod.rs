@@ -8,9 +8,11 @@
 mod evidence;
 mod predecessor;
 mod region;
+mod unchanged;
 
 use std::time::Duration;
 
+use futures::future::OptionFuture;
 use georepl_cursor::Offset;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -20,7 +22,7 @@ use super::job::Job;
 use super::pulsar;
 use super::replication::{Finish, Replication, STOP_TIMEOUT};
 use super::slots::Slot;
-use crate::region::Hold;
+use crate::region::{Contact, Hold};
 
 /// The idle timeout of a replicator that was started only for its handshake.
 const RECHECK_IDLE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -60,20 +62,39 @@ impl Supervisor {
         let guard = FinishOnDrop { replication, slot: Some(slot), finish: None };
         pulsar::select(&job);
         let mut supervisor = Box::new(Self {
+            watch: TopicWatch::new(&job),
             job,
             hold,
-            watch: TopicWatch::default(),
             unloadable_since: None.into(),
         });
         tokio::spawn(async move {
             let mut guard = guard;
-            let finish = supervisor.run().await;
+            let finish = supervisor.run_watched().await;
             pulsar::forget(&supervisor.job);
             // An operation on the cursor relies on the slot.
             let _turn = timeout(STOP_TIMEOUT, supervisor.job.replication.turn()).await;
             guard.finish = Some(finish);
             drop((supervisor, guard));
         });
+    }
+
+    /// Runs beside the watch of the remote. A command asks about its other topics before it exits.
+    async fn run_watched(&mut self) -> Finish {
+        let (watch, replication) = (self.job.watch.clone(), self.job.replication.clone());
+        let (follows, interval) = (!self.job.options.until_drained, recheck::unit(&self.job));
+        let follow =
+            watch.as_ref().filter(|_| follows).map(|it| it.follow(replication.clone(), interval));
+        let finish = tokio::select! {
+            biased;
+            Some(never) = OptionFuture::from(follow) => match never {},
+            finish = self.run() => finish,
+        };
+        tokio::select! {
+            biased;
+            () = replication.stop_requested() => {}
+            _ = OptionFuture::from(watch.as_ref().map(|it| Box::pin(it.ask_all_if_suspect()))) => {}
+        }
+        finish
     }
 
     async fn run(&mut self) -> Finish {
@@ -92,6 +113,7 @@ impl Supervisor {
                 }
                 next => next,
             };
+            self.watch.allow_trimming();
             failures = if start.elapsed() < RESTART.longest { next.failures(failures) } else { 0 };
             previous = match next {
                 Next::Idle(..) | Next::Paused(_) | Next::Reload => Previous::Parked,
@@ -132,6 +154,16 @@ impl Supervisor {
         let Some(region) = job.source.region() else {
             return pulsar::attempt(job, &self.unloadable_since).await;
         };
+        let is_unchanged = tokio::select! {
+            biased;
+            is_unchanged = Box::pin(unchanged::is_unchanged(job, region)) => is_unchanged,
+            () = job.replication.stop_requested() => false,
+        };
+        if is_unchanged {
+            Box::pin(evidence::record_address(job, region, Contact::Agreed)).await;
+            job.replication.found_unchanged();
+            return Next::Finish(Finish::Drained);
+        }
         Box::pin(RegionAttempt { job, region, watch: &self.watch, previous }.run()).await
     }
 

@@ -1,10 +1,10 @@
 //! One attempt to replicate a topic of a region.
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use georepl_cursor::{ManagedCursor, ManagedLedger, Offset, StartAt};
+use georepl_replicator::__private::Fallback;
 use georepl_replicator::metrics::ReplicationState;
 use georepl_replicator::{EmbeddedTopic, Reason, Replicator, failback};
 use parking_lot::Mutex;
@@ -25,41 +25,44 @@ use crate::manager::replication::{Finish, Phase, STOP_TIMEOUT};
 use crate::manager::restore::Probe;
 use crate::manager::transfer::RegionTransfer;
 use crate::manager::{Cause, Retries, Start, monitor, pulsar, restore, stall};
-use crate::region::Region;
+use crate::region::{Hold, Region};
 use crate::source::RunOptions;
 use crate::source::region::restores::Restores;
 use crate::source::region::{lookup, loss, pause, search, stops};
 
+/// How long a remote that does not respond delays the first trim.
+const FIRST_CONTACT_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// What a supervisor knows of its topic between two attempts.
-#[derive(Default)]
 pub(super) struct TopicWatch {
     /// Subscribed before each replicator starts. See [`EmbeddedTopic::watch_restores`].
     restores: Mutex<Option<watch::Receiver<(u64, bool, u64)>>>,
-    /// The remote's losses before the last replicator started.
-    losses: AtomicU64,
+    /// Delays the first trim until the remote has had the chance to show a loss.
+    until_contact: Mutex<Option<Hold>>,
     /// Where the topic ended at the first attempt.
     first_end: OnceLock<Offset>,
 }
 
 impl TopicWatch {
-    /// Waits for a restore on either side, or for a loss that another topic has found. Cancel-safe.
+    pub(super) fn new(job: &Job) -> Self {
+        let region = job.source.region().filter(|_| job.watch.is_some());
+        let hold = region.map(|region| region.holds().hold(&job.topic().into(), None));
+        Self { restores: None.into(), until_contact: hold.into(), first_end: OnceLock::new() }
+    }
+
+    pub(super) fn allow_trimming(&self) {
+        self.until_contact.lock().take();
+    }
+
+    /// Waits for a restore on either side. Cancel-safe.
     pub(super) async fn handshake_outdated(&self, job: &Job) {
         let restores = self.restores.lock().clone().filter(|_| !job.options.until_drained);
-        let (Some(mut restores), Some(region)) = (restores, job.source.region()) else {
-            return std::future::pending().await;
-        };
-        loop {
-            let known = self.losses.load(Ordering::Relaxed);
-            tokio::select! {
-                biased;
-                Ok(()) = restores.changed() => return,
-                () = region.next_loss(job.remote.name(), known) => {}
-            }
-            // Otherwise this topic has found it.
-            if self.losses.load(Ordering::Relaxed) == known {
-                return;
-            }
+        if let Some(mut restores) = restores
+            && restores.changed().await.is_ok()
+        {
+            return;
         }
+        std::future::pending().await
     }
 }
 
@@ -113,7 +116,10 @@ impl<'a> RegionAttempt<'a> {
             Ok(Started::Running(running, evidence)) => {
                 return self.replicate(running, evidence).await;
             }
-            Ok(Started::Paused(topic)) => return Next::Paused(topic),
+            Ok(Started::Paused(topic)) => {
+                self.ask_before_first_trim(&topic).await;
+                return Next::Paused(topic);
+            }
             Err(error) if error.kind() == ErrorKind::NotFound => return missing(self.job, error),
             Err(error) => error,
         };
@@ -130,6 +136,20 @@ impl<'a> RegionAttempt<'a> {
         }
         self.job.fail(error);
         Next::Retry
+    }
+
+    /// A paused replication has no handshake.
+    async fn ask_before_first_trim(&self, topic: &ManagedLedger) {
+        let is_held = self.watch.until_contact.lock().is_some();
+        if let Some(watch) = &self.job.watch
+            && is_held
+            && topic.expired_by_cursors(&topic.retention()).ledgers > 0
+        {
+            let topics = [self.job.topic().to_owned()];
+            let ask = Box::pin(watch.ask_about(&topics, Fallback::Handshakes));
+            // The watch repeats a question that fails.
+            let _ = timeout(FIRST_CONTACT_TIMEOUT, ask).await;
+        }
     }
 
     /// A restore reads the remote before it has a replicator, which would retry.
@@ -186,7 +206,7 @@ impl<'a> RegionAttempt<'a> {
             region: self.region,
             topic: embedded.clone(),
             cursor: cursor.clone(),
-            losses: &self.watch.losses,
+
             known: Known::of(&cursor.progress()),
         };
         let instance = self.region.instance().await.map_err(Error::other)?;
@@ -218,8 +238,7 @@ impl<'a> RegionAttempt<'a> {
         // A topic that does not open must not end every retry delay at once.
         *self.watch.restores.lock() = None;
         let topic = lookup::open_topic(self.region, replication.topic()).await?;
-        let losses = self.region.losses_of(remote.name()).await.map_err(Error::other)?;
-        self.watch.losses.store(losses, Ordering::Relaxed);
+
         *self.watch.restores.lock() = Some(topic.watch_restores());
         replication.metrics().watch_cursor(topic.ledger(), &lookup::cursor_name(remote.name()));
         if let Some(name) = &remote.provisional_name {
@@ -297,7 +316,7 @@ impl<'a> RegionAttempt<'a> {
         if !remote.producer.keeps_watermark() {
             plan = plan.without_handshake();
         }
-        let gone = loss::unrecoverable(cursor).await;
+        let gone = loss::unrecoverable(cursor.ledger(), &cursor.progress()).await;
         restore::begin(cursor, &plan, remote.diagnostics.is_some()).await?;
         if let Some((what, entries)) = gone {
             tracing::warn!(topic = replication.topic(), remote = remote.name(), "{what}");
@@ -309,9 +328,17 @@ impl<'a> RegionAttempt<'a> {
     /// Runs one replicator, closes its cursor, and records why it stopped.
     async fn replicate(&self, running: Running<'_>, mut evidence: Evidence<'_>) -> Next {
         let log = evidence.topic.log_id();
+        let first_contact = async {
+            if running.cursor.progress().last_published.is_some() {
+                let _ = timeout(FIRST_CONTACT_TIMEOUT, stall::handshake(&running.replicator)).await;
+            }
+            self.watch.allow_trimming();
+            std::future::pending().await
+        };
         let mut outcome = tokio::select! {
             biased;
             never = evidence.follow(&running.replicator) => match never {},
+            never = first_contact => never,
             outcome = self.outcome(&running, log) => outcome,
         };
         let _ = timeout(STOP_TIMEOUT, evidence.pass_on(&running.replicator)).await;

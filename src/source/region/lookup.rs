@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use georepl_cursor::{ManagedCursor, ManagedLedger, OpenCursorError, Progress, StartAt};
+use georepl_replicator::__private::CursorState;
 use georepl_replicator::EmbeddedTopic;
 use georepl_replicator::source::LogSource;
 
@@ -66,6 +67,23 @@ pub(crate) async fn cursor_for(
         true => open_cursor(ledger, remote, StartAt::Earliest).await,
         false => inspect_cursor(ledger, &cursor_name(remote)).await,
     }
+}
+
+/// What a comparison with the remote's watermark needs.
+pub(crate) async fn cursor_state(
+    region: &Region,
+    cursor: &ManagedCursor,
+    remote: &str,
+) -> Result<CursorState, Error> {
+    let topic = cursor.ledger();
+    Ok(CursorState {
+        local: region.name().clone(),
+        remote: remote.into(),
+        log: EmbeddedTopic::stored_log_id(topic).await?,
+        progress: cursor.progress(),
+        acknowledged: cursor.mark_delete_position(),
+        next: topic.position_of(cursor.mark_delete_offset()),
+    })
 }
 
 pub(super) async fn inspect_cursor(

@@ -1,12 +1,12 @@
 //! Describes entries that a remote has lost, and those of them that the source has since deleted.
 
-use georepl_cursor::{ManagedCursor, Position, Progress, StartAt};
-use georepl_replicator::failback::{self, RestoreState};
+use georepl_cursor::{ManagedCursor, ManagedLedger, Position, Progress};
+use georepl_replicator::failback;
 
 use super::stops;
-use crate::error::Error;
+
 use crate::finding::{Finding, Remedy};
-use crate::source::{RunOptions, remote_loss};
+use crate::source::remote_loss;
 
 /// The loss on either side that the last handshake revealed, unless an operator has resolved it.
 pub(crate) async fn unresolved(cursor: &ManagedCursor, remote: &str) -> Option<Finding> {
@@ -27,12 +27,11 @@ pub(super) async fn conflict(cursor: &ManagedCursor, remote: &str) -> Option<Str
 
 /// The lost entries that no seek can resend, and their number. That is an estimate, because a topic
 /// does not keep the sizes of its deleted ledgers.
-pub(crate) async fn unrecoverable(cursor: &ManagedCursor) -> Option<(String, u64)> {
-    let Progress { loss, last_published, .. } = cursor.progress();
-    let (loss, last) = (loss?, last_published?);
-    // Positions of different incarnations are not comparable. A restore has incarnation 0.
-    let left = loss.left.filter(|left| [last.incarnation, 0].contains(&left.incarnation));
-    let (ledger, left, last) = (cursor.ledger(), left.map(|left| left.position), last.position);
+pub(crate) async fn unrecoverable(
+    ledger: &ManagedLedger,
+    progress: &Progress,
+) -> Option<(String, u64)> {
+    let (left, last) = (last_kept(progress)?, progress.last_published?.position);
     if left >= Some(last) {
         return None;
     }
@@ -55,8 +54,9 @@ pub(crate) async fn unrecoverable(cursor: &ManagedCursor) -> Option<(String, u64
 
 /// The [`unrecoverable`] entries, and the cause of a blocked failback.
 pub(crate) async fn notes(cursor: &ManagedCursor) -> Vec<Finding> {
-    let deleted =
-        unrecoverable(cursor).await.map(|it| Finding::with_figures("unrecoverable", it.0));
+    let deleted = unrecoverable(cursor.ledger(), &cursor.progress())
+        .await
+        .map(|it| Finding::with_figures("unrecoverable", it.0));
     let failback = failback::explain(&cursor.progress()).map(|it| Finding::new("failback", it));
     deleted.into_iter().chain(failback).collect()
 }
@@ -77,28 +77,11 @@ fn all_deleted(left: Option<Position>, last: Position, trimmed: u64) -> (String,
     (text, entries)
 }
 
-/// The first entry that the remote has lost and the topic still has. `None` without a loss.
-pub(super) fn resend_from(
-    cursor: &ManagedCursor,
-    state: &RestoreState,
-    remote: &str,
-) -> Result<Option<StartAt>, Error> {
-    let progress = cursor.progress();
-    let kept = failback::last_kept(&progress).map_err(Error::other)?;
-    let Some(loss) = progress.loss else { return Ok(None) };
-    // Only a restore lets it replicate to this region again, and it would refuse that afterwards.
-    if loss.left.is_none()
-        && (state.has_received_from(remote) || RunOptions::of(&progress).was_restore)
-    {
-        return Err(Error::other(format!(
-            "{remote} needs more than this region's own messages; refill it with georepl replicate \
-             --restore, or send only those with georepl seek --to earliest"
-        )));
-    }
-    Ok(Some(match kept.filter(|kept| !cursor.ledger().is_trimmed(*kept)) {
-        Some(kept) => StartAt::Position(Position::new(kept.ledger, kept.entry.next())),
-        None => StartAt::Earliest,
-    }))
+/// The entry up to which the remote has everything. `None` without a loss.
+pub(super) fn last_kept(progress: &Progress) -> Option<Option<Position>> {
+    let left = progress.loss?.left;
+    // A blocked failback has only the watermark that the restore has rebuilt.
+    Some(failback::last_kept(progress).unwrap_or_else(|_| left.map(|left| left.position)))
 }
 
 #[cfg(test)]

@@ -1,9 +1,8 @@
 //! A region as a source.
 
-pub(crate) mod checks;
 pub(crate) mod lookup;
 pub(crate) mod loss;
-mod moves;
+pub(crate) mod moves;
 pub(crate) mod pause;
 pub(crate) mod restores;
 pub(crate) mod search;
@@ -171,7 +170,7 @@ impl TopicSource for RegionSource {
         // The cursor goes last, so that a repeated call still finds the topic.
         pause::record(&ledger, remote, false).await?;
         stops::record(&ledger, remote, None).await;
-        checks::record(&ledger, remote, 0).await?;
+
         ManagedCursor::remove(&ledger, &lookup::cursor_name(remote)).await.map_err(Error::other)
     }
 
@@ -189,7 +188,9 @@ impl TopicSource for RegionSource {
         problems.extend(restores.gap().map(|gap| gap.finding.detail));
         // The copies of entries that the source has lost would pass for those of trimmed ones.
         problems.extend(loss::conflict(cursor, remote).await);
-        problems.extend(loss::unrecoverable(cursor).await.map(|(text, _)| text));
+        problems.extend(
+            loss::unrecoverable(cursor.ledger(), &cursor.progress()).await.map(|(text, _)| text),
+        );
         if super::RunOptions::of(&progress).was_restore {
             problems.extend(restores.left_out(ledger.end(), false).await?);
         }
@@ -198,7 +199,7 @@ impl TopicSource for RegionSource {
             log_id,
             progress,
             mark_delete: cursor.mark_delete_position(),
-            is_unchecked: checks::is_due(&self.0, cursor, remote).await?,
+            next: ledger.position_of(cursor.mark_delete_offset()),
             problems,
             ..Replicated::default()
         })
@@ -303,51 +304,20 @@ async fn stored_with(
         reached: Some(cursor.mark_delete_offset()),
         loss: loss::unresolved(cursor, remote).await,
         lost_entries: moves::lost_before(cursor, cursor.mark_delete_offset())
-            + loss::unrecoverable(cursor).await.map_or(0, |(_, entries)| entries),
+            + loss::unrecoverable(cursor.ledger(), &cursor.progress())
+                .await
+                .map_or(0, |(_, entries)| entries),
         resent: moves::resent(cursor),
         notes: loss::notes(cursor).await,
         gap,
         remote_address: region.address_of(remote).await,
         is_restoring: restores::is_in_progress(cursor),
-        is_unchecked: checks::is_due(region, cursor, remote).await?,
+
         options,
         is_spare,
         quarantine: cursor.progress().kept,
         ..ReplicationRecord::default()
     })
-}
-
-/// Where a seek resends what the remote has lost, and what that does. `None` if it has lost nothing.
-pub(crate) async fn plan_resend(
-    region: &Region,
-    (topic, remote): Link<'_>,
-) -> Result<Option<(StartAt, CursorMove)>, Error> {
-    let ledger = region.observe(topic).await?;
-    if !lookup::has_cursor(&ledger, remote) {
-        return Ok(None);
-    }
-    let cursor = lookup::cursor_for(&ledger, remote, Mode::DryRun).await?;
-    if checks::is_due(region, &cursor, remote).await? {
-        let remedy = "run georepl replicate, or wait for the daemon, and then run this again";
-        return Err(Error::other(format!(
-            "it was not compared with {remote} since the loss; {remedy}"
-        )));
-    }
-    let state = restores::state(region, &ledger).await?;
-    let progress = cursor.progress();
-    let has_no_watermark =
-        progress.last_published.is_none() && failback::remote_log(&progress).is_none();
-    if has_no_watermark
-        && state.has_received_from(remote)
-        && checks::read(&ledger, remote).await > 0
-    {
-        return Err(Error::other(format!(
-            "only {remote} has published to it, so no handshake shows a loss; if it is empty there, \
-         refill it with georepl replicate --restore"
-        )));
-    }
-    let Some(to) = loss::resend_from(&cursor, &state, remote)? else { return Ok(None) };
-    Ok(Some((to, moves::run(&ledger, remote, (Move::Seek(to), Mode::DryRun), None).await?)))
 }
 
 async fn cursor(

@@ -1,6 +1,7 @@
 //! Moves the replication cursor of a region's topic.
 
 use georepl_cursor::{ManagedCursor, ManagedLedger, Offset, Progress, StartAt};
+use georepl_replicator::__private::{is_resend_announced, note_seek};
 use georepl_replicator::{Change, Replicator};
 
 use super::search::{position_at, resolve_position};
@@ -42,6 +43,12 @@ pub(super) async fn run(
         (Mode::Guarded, Move::Seek(StartAt::Latest)) => Move::Seek(position_at(ledger, end)),
         _ => how,
     };
+    // A resend repeats only what earlier incarnations have sent.
+    if let Move::Seek(to) = how
+        && !is_resend_announced(&cursor.progress())
+    {
+        record_start(&cursor, to).await?;
+    }
     let resent = resent(&cursor);
     let skipped = match replicator {
         Some(replicator) => move_online(replicator, how).await?,
@@ -50,6 +57,22 @@ pub(super) async fn run(
     let skipped = report.skipped.max(skipped);
     let dropped = report.dropped + skipped.saturating_sub(resent);
     Ok(CursorMove { skipped, dropped, backlog: cursor.backlog(), ..report })
+}
+
+/// Call it before a new incarnation sends from `to`, so that a resend can repeat that.
+pub(crate) async fn record_start(cursor: &ManagedCursor, to: StartAt) -> Result<(), Error> {
+    let ledger = cursor.ledger();
+    let previous = offset_of(ledger, to)?.get().checked_sub(1).map(Offset::new);
+    let previous = previous.and_then(|offset| ledger.position_of(offset));
+    Ok(cursor.store_progress(|progress| note_seek(progress, previous)).await?)
+}
+
+pub(crate) fn offset_of(ledger: &ManagedLedger, at: StartAt) -> Result<Offset, Error> {
+    match at {
+        StartAt::Earliest => Ok(ledger.start()),
+        StartAt::Latest => Ok(ledger.end()),
+        StartAt::Position(at) => resolve_position(ledger, at),
+    }
 }
 
 /// The entries at the start of the backlog that the remote has already, after a seek back.
@@ -74,11 +97,9 @@ async fn plan(cursor: &ManagedCursor, how: Move, in_flight: u64) -> Result<Curso
             return Ok(CursorMove { skipped, backlog: backlog - skipped, ..none });
         }
         Move::Clear => return Ok(CursorMove { skipped: backlog, ..none }),
-        Move::Seek(StartAt::Earliest) => ledger.start(),
-        Move::Seek(StartAt::Latest) => end,
-        Move::Seek(StartAt::Position(at)) => resolve_position(ledger, at)?,
+        Move::Seek(to) => offset_of(ledger, to)?,
     };
-    let (unrecoverable, gone) = loss::unrecoverable(cursor).await.unzip();
+    let (unrecoverable, gone) = loss::unrecoverable(ledger, &cursor.progress()).await.unzip();
     let given_up = lost_before(cursor, to.min(mark_delete));
     Ok(CursorMove {
         // An upper bound: it includes individually acknowledged entries.
@@ -96,14 +117,13 @@ async fn plan(cursor: &ManagedCursor, how: Move, in_flight: u64) -> Result<Curso
 
 /// An upper bound on the entries before `to` that the remote confirmed and then lost.
 pub(super) fn lost_before(cursor: &ManagedCursor, to: Offset) -> u64 {
-    let Progress { loss: Some(loss), last_published: Some(last), .. } = cursor.progress() else {
+    let progress = cursor.progress();
+    let Some((kept, last)) = loss::last_kept(&progress).zip(progress.last_published) else {
         return 0;
     };
     let ledger = cursor.ledger();
     let after = |at| ledger.offset_of(at).map(|offset| offset.plus(1));
-    // Positions of different incarnations are not comparable.
-    let left = loss.left.filter(|left| left.incarnation == last.incarnation);
-    let intact = left.and_then(|left| after(left.position)).unwrap_or_else(|| ledger.start());
+    let intact = kept.and_then(after).unwrap_or_else(|| ledger.start());
     after(last.position).map_or(to, |confirmed| confirmed.min(to)).since(intact)
 }
 

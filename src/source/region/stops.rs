@@ -16,7 +16,7 @@ use georepl_replicator::Reason;
 use crate::source::{Stop, age, cut, now_ms};
 
 /// The record for a remote, among a topic's properties.
-pub(super) fn last(properties: &BTreeMap<String, String>, remote: &str) -> Option<Stop> {
+pub(crate) fn last(properties: &BTreeMap<String, String>, remote: &str) -> Option<Stop> {
     let (at, why) = parse(properties.get(&property(remote))?)?;
     let name = properties.get(&reason_property(remote)).and_then(|text| parse(text));
     // Version 0.1.0 replaces only the first property.
@@ -41,6 +41,21 @@ pub(crate) async fn record(ledger: &ManagedLedger, remote: &str, why: Option<&st
 /// As [`record`], with a replicator's reason.
 pub(crate) async fn record_reason(ledger: &ManagedLedger, remote: &str, reason: Option<&Reason>) {
     write(ledger, remote, reason.map(Reason::to_string).as_deref(), reason.map(Reason::name)).await;
+}
+
+/// The reason of a topic without a replicator that a question to the remote has left in doubt.
+pub(crate) const UNCHECKED: &str = "unchecked";
+
+/// Records [`UNCHECKED`], unless the topic has a record.
+pub(crate) async fn record_unchecked(ledger: &ManagedLedger, remote: &str, why: &str) {
+    if last(&ledger.properties().await, remote).is_none() {
+        write(ledger, remote, Some(why), Some(UNCHECKED)).await;
+    }
+}
+
+pub(crate) async fn is_unchecked(ledger: &ManagedLedger, remote: &str) -> bool {
+    let stop = last(&ledger.properties().await, remote);
+    stop.is_some_and(|stop| stop.reason.as_deref() == Some(UNCHECKED))
 }
 
 async fn write(ledger: &ManagedLedger, remote: &str, why: Option<&str>, name: Option<&str>) {

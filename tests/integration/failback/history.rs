@@ -2,6 +2,8 @@
 //!
 //! The advice must end green. Each surviving message must then be in every region once.
 
+mod daemon;
+
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
@@ -14,7 +16,7 @@ use super::*;
 
 const BUSY: &str = "persistent://public/default/busy";
 const TOPICS: [&str; 2] = [BUSY, "persistent://public/default/quiet"];
-const EVENTS: usize = 5;
+const EVENTS: usize = 7;
 const ADVICE_ROUNDS_MAX: usize = 12;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -93,9 +95,10 @@ async fn live_through(histories: u64) {
         let mut world = World::new(seed).await;
         for _ in 0..EVENTS {
             world.traffic().await;
-            match world.random.u8(..7) {
+            match world.random.u8(..10) {
                 0 => world.expire().await,
                 1 | 2 => world.drill().await,
+                3..6 => world.restore_standby().await,
                 _ => world.disaster().await,
             }
             world.follow_advice().await;
@@ -147,8 +150,12 @@ impl World {
     async fn expire(&mut self) {
         self.follow_advice().await;
         let name = self.random.choice(self.topology.members()).unwrap();
+        self.trim(name).await;
+    }
+
+    async fn trim(&mut self, name: &str) {
         println!("{name} trims");
-        let region = &self.regions[*name];
+        let region = &self.regions[name];
         let topic = region.topic(BUSY).await.unwrap();
         for retention in [Retention::NONE, Retention::FOREVER] {
             region.set_retention(&topic, retention).await.unwrap();

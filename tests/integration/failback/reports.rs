@@ -21,14 +21,14 @@ impl EmbeddedTopics for Address {
     }
 }
 
-async fn daemon(region: &Arc<Region>, remote: Remote) -> Admin {
+pub(super) async fn daemon(region: &Arc<Region>, remote: Remote) -> Admin {
     let manager = Manager::new(region.clone());
     let rule = Rule::new("*").to(remote.name());
     manager.apply(Rules::new().remote(remote).rule(rule)).await.unwrap();
     Admin::new(manager)
 }
 
-async fn until_all(admin: &Admin, state: State) {
+pub(super) async fn until_all(admin: &Admin, state: State) {
     until(|| admin.manager().snapshot().iter().all(|it| it.state == state)).await;
 }
 
@@ -50,9 +50,6 @@ async fn loss_in_one_topic_wakes_the_idle_ones_and_one_command_resends_what_is_m
     publish(&west, "w3").await;
     until_all(&admin, State::Blocked).await;
     assert!(start.elapsed() < Duration::from_secs(5), "it has waited for the periodic handshake");
-    assert_eq!(west.store().get("remote-losses").await.unwrap().unwrap().value, r#"{"east":1}"#);
-    let quiet = west.topic(QUIET).await.unwrap();
-    assert_eq!(quiet.ledger().properties().await["georepl.checked@east"], "1");
 
     let refused = admin.resend("east", &[], Mode::Guarded).await.unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::Unconfirmed);
@@ -168,14 +165,14 @@ async fn resend_names_a_topic_to_which_only_the_lost_remote_has_published() {
     publish(&east, "e1").await;
     copy(&east, &west, Options::new()).await;
     west.publish(QUIET, Message::now("q")).await.unwrap();
-    for east in [east, region("east")] {
-        let manager = Manager::new(west.clone());
+    let (manager, remotes) = (Manager::new(west), [east, region("east")].map(Remote::region));
+    for east in &remotes {
         for topic in [QUIET, ORDERS] {
             let options = Options::new().until_drained();
-            manager.start(topic, &Remote::region(east.clone()), options).unwrap().finished().await;
+            manager.start(topic, east, options).unwrap().finished().await;
         }
     }
-    let resent = Admin::new(Manager::new(west)).resend("east", &[], Mode::Force).await.unwrap();
+    let resent = Admin::new(manager).resend("east", &[], Mode::Force).await.unwrap();
     assert_eq!(resent.changed, [QUIET]);
     assert!(resent.failed[ORDERS].contains("--restore"), "{resent:?}");
 }

@@ -35,6 +35,11 @@ pub(crate) struct BackupCopy<'a> {
 
 #[async_trait]
 impl RegionTransfer for BackupCopy<'_> {
+    async fn carries_records(&self) -> Result<bool, Error> {
+        Ok(self.job.options.forward
+            && !Records::load(self.region, self.job.topic()).await?.is_empty())
+    }
+
     async fn prepare(&mut self, cursor: &ManagedCursor) -> Result<(), Error> {
         let sends_copies = self.job.options.restore || self.job.options.forward;
         if !sends_copies && cursor.backlog() == 0 {

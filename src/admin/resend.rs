@@ -1,0 +1,281 @@
+//! Asks a remote what it has lost, and sends that again.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use georepl_cursor::{ManagedLedger, Position, ReadError, StartAt};
+use georepl_replicator::__private::{Fallback, Received, Standing, checksum_of};
+use georepl_replicator::failback;
+
+use super::Admin;
+use super::remotes::RemoteChange;
+use crate::error::{Error, ErrorKind};
+use crate::finding::counted;
+use crate::manager::Remote;
+use crate::manager::watermarks::{Answer, ask, record};
+use crate::region::{Action, Request};
+use crate::source::region::{lookup, loss, moves, restores};
+use crate::source::{Link, Mode, Move, RunOptions};
+
+/// A handshake can change the cursor between a question and its record.
+const QUESTIONS_MAX: usize = 3;
+
+/// The seek that resends one topic.
+struct Plan {
+    to: StartAt,
+    entries: u64,
+    /// An estimate of the lost entries that the source has deleted.
+    deleted: u64,
+}
+
+impl Admin {
+    /// Asks the remote what it has of these topics, or of all if none is given, and seeks each to the
+    /// first entry that the remote has lost. The report has those entries as its `backlog`. The source
+    /// must be a region.
+    ///
+    /// It asks the [`Remote`] that the manager has last replicated to under this name, so keep that value.
+    /// A topic that it cannot ask about is among the report's `failed`. Without such a remote, it still
+    /// resends the losses that the cursors have stored.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Unconfirmed`] if there is anything to resend, or as for [`pause_remote`](Self::pause_remote).
+    pub async fn resend(
+        &self,
+        remote: &str,
+        topics: &[String],
+        mode: Mode,
+    ) -> Result<RemoteChange, Error> {
+        self.try_region()?;
+        let (mut report, _) = self.plan_change(remote, topics).await?;
+        let topics = std::mem::take(&mut report.changed);
+        let answers = &self.ask(remote, &topics).await;
+        let plan = |topic: String| {
+            Box::pin(async move { self.plan_resend((&topic, remote), answers.get(&topic)).await })
+        };
+        let plans = self.for_topics(&topics, plan).await?;
+        report.backlog = 0;
+        for (topic, plan) in topics.into_iter().zip(plans) {
+            match plan {
+                Ok(Some(plan)) => {
+                    report.backlog += plan.entries;
+                    report.lost += plan.deleted;
+                    report.changed.push(topic);
+                }
+                Ok(None) => report.unchanged.push(topic),
+                Err(error) => drop(report.failed.insert(topic, error.to_string())),
+            }
+        }
+        if !report.changed.is_empty() {
+            mode.guard(describe_cost(&report))?;
+        }
+        if !mode.applies() {
+            return Ok(report);
+        }
+        self.record_unplanned(&mut report, answers).await?;
+        if report.changed.is_empty() {
+            return Ok(RemoteChange { done: true, ..report });
+        }
+        let resend = async |topic: String| match self
+            .at_owner(Request::new(Action::Resend, &topic, remote))
+            .await?
+        {
+            true => Ok(true),
+            false => Err(Error::other("its owner has found no loss; run this again")),
+        };
+        self.carry_out(report, resend).await
+    }
+
+    /// For a command that has connected to the remote itself.
+    pub(crate) fn with_remote(self, remote: Remote) -> Self {
+        Self { remote: Some(Arc::new(remote)), ..self }
+    }
+
+    /// Resends a topic of this process, from a new answer. Returns whether it had a loss.
+    pub(super) async fn resend_here(
+        &self,
+        link @ (topic, remote): Link<'_>,
+    ) -> Result<bool, Error> {
+        let answer = self.ask_and_record(link).await?;
+        let Some(plan) = self.plan_resend(link, answer.as_ref()).await? else { return Ok(false) };
+        // A replicator that has started before the record does not know of the loss.
+        if let Some(replication) = self.manager.replication(topic, remote) {
+            replication.reloaded().await;
+        }
+        let access = self.manager.slots().access(topic, remote).await?;
+        let cursor = self.cursor_for(topic, remote, Mode::Force).await?;
+        // Another resend has been faster.
+        if cursor.progress().loss.is_none() {
+            return Ok(false);
+        }
+        cursor.store_progress(failback::announce_resend).await?;
+        self.move_with(&access, link, Move::Seek(plan.to), Mode::Force).await.map(|_| true)
+    }
+
+    /// The topics of which a remote with watermarks may have lost entries, each with the cause.
+    pub(super) async fn find_lost(
+        &self,
+        remote: &str,
+        topics: &[String],
+    ) -> BTreeMap<String, String> {
+        let cause = |answer: Answer| match answer.map(|it| it.map(|it| it.comparison.standing)) {
+            Ok(Some(Standing::Lost | Standing::Restored)) => {
+                Some(format!("{remote} has lost entries; see georepl resend --dry-run"))
+            }
+            Err(error) if error.kind() != ErrorKind::InvalidInput => Some(error.to_string()),
+            _ => None,
+        };
+        let answers = self.ask(remote, topics).await.into_iter();
+        answers.filter_map(|(topic, answer)| Some((topic, cause(answer)?))).collect()
+    }
+
+    /// By topic. It is empty if this process knows no way to the remote.
+    async fn ask(&self, remote: &str, topics: &[String]) -> BTreeMap<String, Answer> {
+        let own = self.remote.as_deref().filter(|it| it.name() == remote).cloned();
+        let remote = own.or_else(|| self.manager.watches().last_used(remote));
+        let Some((region, remote)) = self.source().region().zip(remote) else {
+            return BTreeMap::new();
+        };
+        let answers = ask(region, &remote, topics, Fallback::Handshakes).await;
+        topics.iter().cloned().zip(answers).collect()
+    }
+
+    async fn ask_and_record(
+        &self,
+        link @ (topic, remote): Link<'_>,
+    ) -> Result<Option<Answer>, Error> {
+        for _ in 0..QUESTIONS_MAX {
+            let answer = self.ask(remote, &[topic.to_owned()]).await.remove(topic);
+            let Some(Ok(Some(checked))) = &answer else { return Ok(answer) };
+            if record(self.try_region()?, self.manager.slots(), link, checked).await? {
+                return Ok(answer);
+            }
+        }
+        Err(Error::new(ErrorKind::Busy, "its cursor keeps changing; run this again"))
+    }
+
+    /// Stores the losses that an operator has to resolve, and removes those that are over.
+    async fn record_unplanned(
+        &self,
+        report: &mut RemoteChange,
+        answers: &BTreeMap<String, Answer>,
+    ) -> Result<(), Error> {
+        let (region, remote) = (self.try_region()?, &*report.remote);
+        let topics = Vec::from_iter(report.unchanged.iter().chain(report.failed.keys()).cloned());
+        if topics.is_empty() {
+            return Ok(());
+        }
+        let store = |topic: String| {
+            Box::pin(async move {
+                match answers.get(&topic) {
+                    // Another daemon asks by itself.
+                    Some(Ok(Some(checked))) if region.other_owner(&topic).await.is_none() => {
+                        record(region, self.manager.slots(), (&topic, remote), checked).await.err()
+                    }
+                    _ => None,
+                }
+            })
+        };
+        let errors = self.for_topics(&topics, store).await?;
+        for (topic, error) in topics.into_iter().zip(errors) {
+            report.failed.extend(error.map(|error| (topic, error.to_string())));
+        }
+        report.unchanged.retain(|topic| !report.failed.contains_key(topic));
+        Ok(())
+    }
+
+    /// `None` if the remote has lost nothing. Without an answer, only a stored loss counts.
+    async fn plan_resend(
+        &self,
+        (topic, remote): Link<'_>,
+        answer: Option<&Answer>,
+    ) -> Result<Option<Plan>, Error> {
+        let region = self.try_region()?;
+        let checked = match answer {
+            Some(Ok(None)) => return Ok(None),
+            Some(Ok(checked)) => checked.as_ref(),
+            Some(Err(error)) => return Err(error.clone()),
+            None => None,
+        };
+        let ledger = region.observe(topic).await?;
+        let cursor = lookup::cursor_for(&ledger, remote, Mode::DryRun).await?;
+        let progress =
+            checked.map_or_else(|| cursor.progress(), |it| it.comparison.progress.clone());
+        let kept = failback::last_kept(&progress).map_err(Error::other)?;
+        check_standing(checked.map(|it| it.comparison.standing), progress.loss.is_some(), remote)?;
+
+        let is_empty =
+            checked.is_some_and(|it| it.received.is_empty) && ledger.start() < ledger.end();
+        // Only a restore lets it replicate to this region again, and it would refuse that afterwards.
+        if progress.loss.map_or(is_empty, |loss| loss.left.is_none())
+            && (RunOptions::of(&progress).was_restore
+                || restores::state(region, &ledger).await?.has_received_from(remote))
+        {
+            return Err(Error::other(format!(
+                "{remote} needs more than this region's own messages; refill it with georepl replicate \
+                 --restore, or send only those with georepl seek --to earliest"
+            )));
+        }
+        if progress.loss.is_none() {
+            return Ok(None);
+        }
+        let to = match kept.filter(|kept| !ledger.is_trimmed(*kept)) {
+            Some(kept) => {
+                require_same_entry(&ledger, kept, checked.map(|it| &it.received)).await?;
+                StartAt::Position(Position::new(kept.ledger, kept.entry.next()))
+            }
+            None => StartAt::Earliest,
+        };
+        let entries = cursor.mark_delete_offset().since(moves::offset_of(&ledger, to)?);
+        let deleted = loss::unrecoverable(&ledger, &progress).await.map_or(0, |it| it.1);
+        Ok(Some(Plan { to, entries, deleted }))
+    }
+}
+
+/// Fails unless it is known whether the remote has lost entries that a seek can resend.
+fn check_standing(standing: Option<Standing>, has_loss: bool, remote: &str) -> Result<(), Error> {
+    let cause = match standing {
+        Some(Standing::Intact | Standing::New | Standing::Lost) => return Ok(()),
+        None if has_loss => return Ok(()),
+        None => format!(
+            "cannot ask {remote}, because its address is unknown; run georepl replicate or start the \
+             daemon, and then run this again"
+        ),
+        Some(Standing::Restored) => format!(
+            "one side was restored from another region, and the next replication to {remote} sends what \
+             it lacks; see georepl why"
+        ),
+        Some(Standing::Ahead) => format!(
+            "{remote} knows a later state of this topic; see \"After restoring a source\" in \
+             docs/operations/backup-and-restore.md"
+        ),
+    };
+    Err(Error::other(cause))
+}
+
+/// A source that was restored from a backup has used its positions twice.
+async fn require_same_entry(
+    topic: &ManagedLedger,
+    kept: Position,
+    received: Option<&Received>,
+) -> Result<(), Error> {
+    let at_kept = received.filter(|it| it.watermark.is_some_and(|it| it.position == kept));
+    let theirs = at_kept.and_then(|it| it.checksum);
+    match topic.read_at(kept).await {
+        Ok(own) if theirs.is_none_or(|theirs| theirs == checksum_of(&own.payload)) => Ok(()),
+        Ok(_) | Err(ReadError::NoSuchEntry { .. }) => Err(Error::other(
+            "the remote's last entry is from before a restore of this region; find the first missing \
+             entry with georepl verify, and seek to it",
+        )),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn describe_cost(report: &RemoteChange) -> String {
+    let (entries, topics) =
+        (counted(report.backlog, "entry"), counted(report.changed.len(), "topic"));
+    let mut cost = format!("{entries} of {topics} would be sent again");
+    if report.lost > 0 {
+        cost += &format!(", and {} that the source has deleted would be given up", report.lost);
+    }
+    cost
+}
