@@ -57,8 +57,10 @@ async fn contents(region: &Region) -> Vec<String> {
 
 async fn until(condition: impl Fn() -> bool) {
     let wait = async {
+        let start = tokio::time::Instant::now();
         while !condition() {
-            tokio::time::sleep(Duration::from_millis(10)).await;
+            // A wait of many virtual minutes needs few checks.
+            tokio::time::sleep(Duration::from_millis(10).max(start.elapsed() / 50)).await;
         }
     };
     tokio::time::timeout(TIMEOUT, wait).await.expect("the condition becomes true");

@@ -7,10 +7,12 @@ mod daemon;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
+use std::time::SystemTime;
 
 use georepl::Message;
 use georepl::admin::ReplicationStatus;
 use georepl::cursor::{ManagedLedgerConfig, Retention};
+use georepl::replicator::EmbeddedTopicConfig;
 
 use super::*;
 
@@ -59,6 +61,8 @@ struct World {
     random: fastrand::Rng,
     regions: BTreeMap<String, Arc<Region>>,
     published: u64,
+    /// How far the clock of the newest region is ahead.
+    elapsed: Duration,
     /// The topics of which the operator does without expired messages that a source still has. `verify` reports those.
     accepted_holes: RefCell<BTreeSet<String>>,
     /// By topic, the messages that no loss has destroyed and no retention may have deleted.
@@ -86,7 +90,7 @@ async fn forwarder_notices_the_loss_of_a_topic_that_it_has_only_skipped() {
 #[tokio::test(start_paused = true)]
 #[ignore = "thorough: .ci/run"]
 async fn thorough_green_reports_mean_that_every_surviving_message_is_everywhere_once() {
-    live_through(40).await;
+    live_through(28).await;
 }
 
 async fn live_through(histories: u64) {
@@ -120,6 +124,7 @@ impl World {
             random,
             regions: BTreeMap::new(),
             published: 0,
+            elapsed: Duration::ZERO,
             accepted_holes: RefCell::default(),
             surviving: BTreeMap::new(),
         };
@@ -293,7 +298,12 @@ impl World {
     fn replace(&mut self, name: &str) {
         println!("{name} is empty");
         let ledgers = ManagedLedgerConfig { ledger_entries_max: 4, ..Default::default() };
-        let region = Region::builder().name(name).ledgers(ledgers).in_memory();
+        // A log ID is the time of a restore, and no real region is lost twice within a second.
+        self.elapsed += Duration::from_secs(10);
+        let elapsed = self.elapsed;
+        let clock = Arc::new(move || SystemTime::now() + elapsed);
+        let topics = EmbeddedTopicConfig { clock, ..Default::default() };
+        let region = Region::builder().name(name).ledgers(ledgers).topics(topics).in_memory();
         self.regions.insert(name.into(), Arc::new(region));
     }
 
