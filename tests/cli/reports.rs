@@ -119,6 +119,8 @@ fn run_to_the_wrong_directory_does_not_replace_the_stored_address() {
     inside(&site.west, async |west| {
         let stored = west.store().get("remote-addresses").await.unwrap().unwrap();
         assert_eq!(stored.value, format!(r#"{{"east":"{}"}}"#, site.east));
+        let stored = west.store().get("loss-addresses").await.unwrap().unwrap();
+        assert_eq!(stored.value, format!(r#"{{"east":"{wrong}"}}"#));
     });
 }
 

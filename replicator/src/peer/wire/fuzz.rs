@@ -30,6 +30,7 @@ pub fn decode(mut bytes: &[u8]) -> usize {
             Frame::Message(Message::Rejection(rejection)) => drop(rejection.into_error(&opening())),
             Frame::Message(Message::Receipts(receipts)) => drop(receipts.into_receipts()),
             Frame::Message(Message::Copies(copies)) => drop(decode_copies(&copies)),
+            Frame::Message(Message::Watermark(watermark)) => drop(watermark.into_result()),
             Frame::Message(other) => drop(other.into_error()),
             Frame::Entries(_) => {}
         }

@@ -39,6 +39,22 @@ fn frames_of_version_1_are_unchanged() {
 }
 
 #[test]
+fn watermark_messages_are_unchanged() {
+    let decode = |body: &'static [u8]| Message::decode(body.into()).unwrap();
+    let request = Topics { names: vec!["a".into(), "b".into()] };
+    assert_eq!(decode(b"\x72\x06\x0a\x01a\x0a\x01b"), Message::ListWatermarks(request));
+
+    let result = |body| match decode(body) {
+        Message::Watermark(watermark) => watermark.into_result(),
+        other => panic!("{other:?}"),
+    };
+    assert_eq!(result(b"\x7a\x04\x12\x02no"), Err("no".into()));
+    let received =
+        result(b"\x7a\x1f\x0a\x0f\x0a\x0bincarnation\x10\x03\x0a\x0c\x0a\x08revision\x10\x01");
+    assert_eq!(received.map(|it| (it.incarnation, it.revision)), Ok((3, 1)));
+}
+
+#[test]
 fn compressed_frame_cannot_expand_beyond_its_header_or_the_limit() {
     let entry = Prepared { head: Bytes::new(), payload: vec![0; 1 << 20].into(), checksum: 0 };
     let entries = [Outgoing { previous: None, position: position(1, 1), entry }];
