@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use georepl_storage::autorecovery::Status;
 use georepl_storage::{BookieId, LedgerId};
 
+use crate::finding::counted;
+
 /// The result of a scan.
 #[derive(Clone, Debug, Default)]
 #[doc(hidden)]
@@ -35,8 +37,8 @@ impl ReplicaHealth {
             Some(_) => "AutoRecovery is running; see georepl autorecovery list",
         };
         format!(
-            "{} ledgers have replicas on lost or wiped bookies ({bookies}); {remedy}",
-            self.ledgers().len()
+            "some replicas of {} are on lost or wiped bookies ({bookies}); {remedy}",
+            counted(self.ledgers().len(), "ledger")
         )
     }
 }

@@ -57,13 +57,11 @@ pub(super) async fn resend(
 fn resent(out: &mut dyn Write, report: &RemoteChange) -> io::Result<Health> {
     let RemoteChange { remote, done, changed, unchanged, backlog, lost, .. } = report;
     let will = if *done { "will" } else { "would" };
-    writeln!(
-        out,
-        "{} of {} {will} be sent to {remote} again; it has lost nothing of {}",
-        counted(*backlog, "entry"),
-        counted(changed.len(), "topic"),
-        counted(unchanged.len(), "topic")
-    )?;
+    let (entries, topics) = (counted(*backlog, "entry"), counted(changed.len(), "topic"));
+    writeln!(out, "{entries} of {topics} {will} be sent to {remote} again")?;
+    if !unchanged.is_empty() {
+        writeln!(out, "{remote} has lost nothing of {}", counted(unchanged.len(), "topic"))?;
+    }
     if *lost > 0 {
         writeln!(out, "{lost} entries cannot be sent, because the source has deleted them")?;
     }
