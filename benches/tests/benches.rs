@@ -106,6 +106,14 @@ fn disk_measures_the_binary() {
 }
 
 #[test]
+fn unchanged_compares_a_run_with_status() {
+    let directory = tempfile::tempdir().unwrap();
+    let arguments = ["--directory", directory.path().to_str().unwrap(), "--topics", "50"];
+    let report = report(env!("CARGO_BIN_EXE_unchanged"), &arguments);
+    assert_eq!(rates(&report), ["status", "replicate"]);
+}
+
+#[test]
 fn cursor_measures_acknowledgements_and_wakes() {
     let arguments = ["--holes", "100", "--outstanding", "10", "--wakes", "5", "--asleep", "2"];
     let report =
