@@ -128,7 +128,8 @@ impl Progress {
     /// Where the acknowledged entries start that the remote lacks. The topic retains them.
     pub(crate) fn first_lacking(&self) -> Option<Place> {
         let lost = self.loss.map(|Loss { left }| match left {
-            Some(left) if left.incarnation == self.incarnation => Place::after(left.position),
+            // Only the remote's last entry shows where the lost ones start.
+            Some(left) if left.incarnation == self.incarnation => Place::before(left.position),
             // A later incarnation may have started anywhere.
             _ => Place { ledger: LedgerId(0), entries: 0 },
         });

@@ -122,10 +122,19 @@ impl Admin {
                 Some(state) => state,
                 None => self.source().replicated((topic, remote)).await?,
             };
-            let cursor = CursorState { local: source.cluster.clone(), remote: remote.into(), log: state.log_id, progress: state.progress.clone(), acknowledged: state.mark_delete, next: state.next };
-let mut watermark = compare_watermark(&cursor, reader, &source, Fallback::None).await;
-if let Some(Ok(found)) = &watermark { state.progress.clone_from(&found.progress); }
-// Without the cursor, only the remote shows that it is meant to get other clusters' entries.
+            let cursor = CursorState {
+                local: source.cluster.clone(),
+                remote: remote.into(),
+                log: state.log_id,
+                progress: state.progress.clone(),
+                acknowledged: state.mark_delete,
+                next: state.next,
+            };
+            let mut watermark = compare_watermark(&cursor, reader, &source, Fallback::None).await;
+            if let Some(Ok(found)) = &watermark {
+                state.progress.clone_from(&found.progress);
+            }
+            // Without the cursor, only the remote shows that it is meant to get other clusters' entries.
             let lacks_cursor = state.mark_delete.is_none() && self.source().region().is_some();
             if RunOptions::of(&state.progress).forwards
                 || (lacks_cursor && has_relayed(reader, &source).await?)
@@ -161,20 +170,30 @@ if let Some(Ok(found)) = &watermark { state.progress.clone_from(&found.progress)
             }
             let mut report = passes.finish();
             // Without a later copy, only the watermark tells trimmed entries from lost ones.
-if report.trimmed_at_remote > 0 && report.matched == 0 {
-if watermark.is_none() {
-watermark = compare_watermark(&cursor, reader, &source, Fallback::Handshakes).await;
-}
-match watermark {
-Some(Ok(found)) => state.progress = found.progress,
-Some(Err(cause)) => report.problems.push(format!("cannot tell whether the remote has trimmed its copies or lost them: {cause}")),
-None => {}
-}}
-if state.progress.loss.is_some() {
-let remedy = match self.source().region() { Some(_) => "georepl resend sends them again", None => "the next replication reports where to seek" };
-report.problems.push(format!("{remote} has lost entries that it had confirmed; {remedy}"));
-if cursor.progress.loss.is_none() { self.manager.watches().suspect(remote); }
-}
+            let is_in_doubt = report.matched == 0
+                && (report.trimmed_at_remote > 0 || cursor.progress.last_published.is_some());
+            if watermark.is_none() && (is_in_doubt || report.missing > 0) {
+                watermark = compare_watermark(&cursor, reader, &source, Fallback::Handshakes).await;
+            }
+            match watermark {
+                Some(Ok(found)) => state.progress = found.progress,
+                Some(Err(cause)) if is_in_doubt => report.problems.push(format!(
+                    "cannot tell whether the remote has trimmed its copies or lost them: {cause}"
+                )),
+                Some(Err(_)) | None => {}
+            }
+            if state.progress.loss.is_some() {
+                let remedy = match self.source().region() {
+                    Some(_) => "georepl resend sends them again",
+                    None => "the next replication reports where to seek",
+                };
+                report
+                    .problems
+                    .push(format!("{remote} has lost entries that it had confirmed; {remedy}"));
+                if cursor.progress.loss.is_none() {
+                    self.manager.watches().suspect(remote);
+                }
+            }
             report.problems.extend(state.problems);
             #[cfg(feature = "pulsar")]
             if let Some(pulsar) = self.source().pulsar() {

@@ -3,11 +3,12 @@
 //! A region in memory cannot be copied. A backup is therefore the list of the sessions so far, and a
 //! restore replays them into an empty region.
 
-use georepl::replicator::__private::Watermarks;
+use georepl::replicator::__private::{Fallback, Received, Watermarks, read_watermark};
 use georepl::replicator::failback::Properties;
+use georepl::replicator::verify::{Copied, CopyReader, Scan, VerifyError};
 use georepl::replicator::{
     EventSink, OpenError, OpenedSession, Opening, Outgoing, Prepared, RemoteProducer,
-    RemoteSession, SessionEvent, SessionEvents, SessionId,
+    RemoteSession, SessionEvent, SessionEvents, SessionId, Source,
 };
 use parking_lot::Mutex;
 
@@ -135,6 +136,21 @@ impl RemoteProducer for Standby {
 
     async fn connection_id(&self, _: &Arc<str>) -> Result<Option<u64>, OpenError> {
         Ok(Some(self.connect()?.1))
+    }
+}
+
+#[async_trait::async_trait]
+impl CopyReader for Standby {
+    async fn copies(&self, source: &Source) -> Result<Scan<Copied>, VerifyError> {
+        self.region().copies(source).await
+    }
+
+    async fn read_watermark(
+        &self,
+        source: &Source,
+        fallback: Fallback,
+    ) -> Option<Result<Received, String>> {
+        read_watermark(self, source, fallback).await
     }
 }
 

@@ -123,8 +123,7 @@ async fn starting_daemon_asks_before_it_trims() {
         if is_paused {
             admin.pause(ORDERS, STANDBY).await.unwrap();
         }
-        standby.restore(&backups[0]).await;
-
+        standby.restore(&backups[1]).await;
         let all = Pattern::new("*").unwrap();
         let while_stopped = west.hold_trimming(vec![all.clone()]);
         west.set_default_retention(vec![(all, Retention::NONE)]).await;
@@ -174,4 +173,26 @@ async fn listener_reports_the_allowed_topics_of_many_pages_and_creates_none() {
         assert_eq!(orders.watermark.map(|it| it.position), expected);
     }
     assert_eq!(east.topics().await.unwrap(), [ORDERS]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn verify_finds_the_loss_of_entries_that_the_source_has_trimmed() {
+    for lists_watermarks in [true, false] {
+        let ledgers = ManagedLedgerConfig { ledger_entries_max: 1, ..Default::default() };
+        let west = Arc::new(Region::builder().name("west").ledgers(ledgers).in_memory());
+        let (admin, standby) =
+            (Admin::new(Manager::new(west.clone())), Standby::new(lists_watermarks));
+        let mut backups = Vec::new();
+        for payload in ["w1", "w2"] {
+            publish(&west, payload).await;
+            assert_eq!(run_once(&admin, ORDERS, &standby.remote()).await, None);
+            backups.push(standby.backup());
+        }
+        publish(&west, "backlog").await;
+        west.set_retention(&west.topic(ORDERS).await.unwrap(), Retention::NONE).await.unwrap();
+        assert_eq!(contents(&west).await, ["backlog"]);
+        standby.restore(&backups[0]).await;
+        let report = admin.verify(ORDERS, STANDBY, &standby, || ()).await.unwrap();
+        assert!(report.problems.iter().any(|it| it.contains("has lost")), "{report:?}");
+    }
 }
