@@ -107,7 +107,7 @@ pub fn remote_log(progress: &Progress) -> Option<u64> {
 /// The last entry of this topic that a remote has kept in its loss. The error says why only an
 /// operator can choose where to continue.
 pub fn last_kept(progress: &Progress) -> Result<Option<Position>, &'static str> {
-    let Record { blocked, own_log, .. } = Record::of(progress);
+    let Record { blocked, own_log, start, .. } = Record::of(progress);
     if let Some((cause, incarnation)) = blocked
         && incarnation == progress.incarnation
     {
@@ -115,7 +115,9 @@ pub fn last_kept(progress: &Progress) -> Result<Option<Position>, &'static str> 
     }
     let left = progress.loss.and_then(|loss| loss.left);
     let left = left.filter(|left| !(1..own_log).contains(&left.incarnation));
-    Ok(left.and_then(|left| covered_by(left, progress)))
+    // Without a seek, the cursor has sent nothing from before its start.
+    let start = start.filter(|_| progress.incarnation == 1);
+    Ok(left.map_or(start, |left| covered_by(left, progress)))
 }
 
 /// Whether an unused cursor of the log `log` can continue a removed one, whose incarnation the remote
