@@ -25,10 +25,16 @@ pub fn with_address(remote: Remote, address: String) -> Remote {
     remote.with_address(address)
 }
 
-/// Where a region has last reached the remote, unless a running replication has a client for it.
-pub async fn address_to_ask(admin: &Admin, remote: &str) -> Result<Option<String>, Error> {
+/// The `given` address, or where a region has last reached the remote. `None` if a running replication
+/// has a client for it.
+pub async fn address_to_ask(
+    admin: &Admin,
+    remote: &str,
+    given: Option<String>,
+) -> Result<Option<String>, Error> {
     let manager = admin.manager();
     match manager.source_region().filter(|_| manager.watches().in_use(remote).is_none()) {
+        Some(_) if given.is_some() => Ok(given),
         Some(region) => region.last_address_of(remote).await.map_err(Error::other),
         None => Ok(None),
     }
@@ -37,6 +43,10 @@ pub async fn address_to_ask(admin: &Admin, remote: &str) -> Result<Option<String
 /// Lets `resend` and [`remove_drained`] ask this remote.
 pub fn with_remote(admin: &Admin, remote: Remote) -> Admin {
     admin.clone().with_remote(remote)
+}
+
+pub async fn record_losses(admin: &Admin, remote: &str, topics: &[String]) -> Result<(), Error> {
+    admin.record_losses(remote, topics).await
 }
 
 pub async fn remove_drained(

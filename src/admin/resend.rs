@@ -14,8 +14,8 @@ use crate::finding::counted;
 use crate::manager::Remote;
 use crate::manager::watermarks::{Answer, ask, record};
 use crate::region::{Action, Request};
-use crate::source::region::{lookup, loss, moves, restores};
-use crate::source::{Link, Mode, Move, RunOptions};
+use crate::source::region::{lookup, loss, moves};
+use crate::source::{Link, Mode, Move};
 
 /// A handshake can change the cursor between a question and its record.
 const QUESTIONS_MAX: usize = 3;
@@ -83,6 +83,13 @@ impl Admin {
             false => Err(Error::other("its owner has found no loss; run this again")),
         };
         self.carry_out(report, resend).await
+    }
+
+    /// Asks the remote about these topics, and stores their losses, which then hold retention.
+    pub(crate) async fn record_losses(&self, remote: &str, topics: &[String]) -> Result<(), Error> {
+        let answers = self.ask(remote, topics).await;
+        let errors = self.record_answers(remote, topics, &answers).await?;
+        errors.into_iter().flatten().next().map_or(Ok(()), Err)
     }
 
     /// For a command that has connected to the remote itself.
@@ -159,11 +166,26 @@ impl Admin {
         report: &mut RemoteChange,
         answers: &BTreeMap<String, Answer>,
     ) -> Result<(), Error> {
-        let (region, remote) = (self.try_region()?, &*report.remote);
         let topics = Vec::from_iter(report.unchanged.iter().chain(report.failed.keys()).cloned());
-        if topics.is_empty() {
-            return Ok(());
+        let errors = self.record_answers(&report.remote, &topics, answers).await?;
+        for (topic, error) in topics.into_iter().zip(errors) {
+            report.failed.extend(error.map(|error| (topic, error.to_string())));
         }
+        report.unchanged.retain(|topic| !report.failed.contains_key(topic));
+        Ok(())
+    }
+
+    /// Returns each topic's failure.
+    async fn record_answers(
+        &self,
+        remote: &str,
+        topics: &[String],
+        answers: &BTreeMap<String, Answer>,
+    ) -> Result<Vec<Option<Error>>, Error> {
+        if topics.is_empty() {
+            return Ok(Vec::new());
+        }
+        let region = self.try_region()?;
         let store = |topic: String| {
             Box::pin(async move {
                 match answers.get(&topic) {
@@ -175,12 +197,7 @@ impl Admin {
                 }
             })
         };
-        let errors = self.for_topics(&topics, store).await?;
-        for (topic, error) in topics.into_iter().zip(errors) {
-            report.failed.extend(error.map(|error| (topic, error.to_string())));
-        }
-        report.unchanged.retain(|topic| !report.failed.contains_key(topic));
-        Ok(())
+        self.for_topics(topics, store).await
     }
 
     /// `None` if the remote has lost nothing. Without an answer, only a stored loss counts.
@@ -205,15 +222,10 @@ impl Admin {
 
         let is_empty =
             checked.is_some_and(|it| it.received.is_empty) && ledger.start() < ledger.end();
-        // Only a restore lets it replicate to this region again, and it would refuse that afterwards.
         if progress.loss.map_or(is_empty, |loss| loss.left.is_none())
-            && (RunOptions::of(&progress).was_restore
-                || restores::state(region, &ledger).await?.has_received_from(remote))
+            && let Some(advice) = loss::needs_refill(region, &cursor, remote).await?
         {
-            return Err(Error::other(format!(
-                "{remote} needs more than this region's own messages; refill it with georepl replicate \
-                 --restore, or send only those with georepl seek --to earliest"
-            )));
+            return Err(Error::other(advice));
         }
         if progress.loss.is_none() {
             return Ok(None);
@@ -237,8 +249,7 @@ fn check_standing(standing: Option<Standing>, has_loss: bool, remote: &str) -> R
         Some(Standing::Intact | Standing::New | Standing::Lost) => return Ok(()),
         None if has_loss => return Ok(()),
         None => format!(
-            "cannot ask {remote}, because its address is unknown; run georepl replicate or start the \
-             daemon, and then run this again"
+            "cannot ask {remote}, because its address is unknown; give it with --to, or start the daemon"
         ),
         Some(Standing::Restored) => format!(
             "one side was restored from another region, and the next replication to {remote} sends what \

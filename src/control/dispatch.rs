@@ -206,15 +206,15 @@ async fn execute(
                 async move { remove_drained(&admin, remote, topics, run.mode(consent)).await }
             };
             let remove = match if_drained {
-                true => watermarks::asking((owner, admin), &remote, remove).boxed(),
+                true => watermarks::asking((owner, admin), &remote, None, remove).boxed(),
                 false => admin.remove_remote(&remote, &topics, run.mode(consent)).boxed(),
             };
             report(with_progress(outbox, progress.subscribe(), Value::clone, remove).await?)
         }
-        Command::Resend { remote, topics, run, consent } => {
+        Command::Resend { remote, to, topics, run, consent } => {
             let (remote, topics, mode) = (&remote, &topics, run.mode(consent));
             let resend = |admin: Admin| async move { admin.resend(remote, topics, mode).await };
-            let resend = watermarks::asking((owner, admin), remote, resend).boxed();
+            let resend = watermarks::asking((owner, admin), remote, to, resend).boxed();
             report(with_progress(outbox, progress.subscribe(), Value::clone, resend).await?)
         }
         Command::Pause { remote, topics, paused } => {

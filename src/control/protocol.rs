@@ -183,6 +183,8 @@ pub(crate) enum Command {
     },
     Resend {
         remote: String,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        to: Option<Remote>,
         topics: Vec<String>,
         run: Run,
         consent: Consent,

@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::{StreamExt, TryStreamExt, stream};
+use georepl::__private::record_losses;
 use georepl::manager::NameMap;
 use georepl::replicator::verify::{CopyReader, Report};
 use georepl::{Error, ErrorKind};
@@ -14,6 +15,7 @@ use super::owner::Owner;
 use super::protocol::{Verified, VerifiedTopic};
 use super::remote::Target;
 use super::request::{ProgressSender, cancellable};
+use super::watermarks::asking;
 use crate::config::Remote;
 
 /// Each comparison has its own window of entries in memory.
@@ -31,13 +33,31 @@ pub(super) async fn run(
     let topics = owner.admin.partitions_of(&topics).await?;
     let (name, target) = Box::pin(Target::for_reading(owner, &to, (&names, &topics))).await?;
     let (reader, progress) = (names.copies(target.remote.clone()), ProgressSender::default());
-    let verification = Box::pin(verify(owner, &name, &*reader, topics, &progress));
+    let mut suspects = Vec::new();
+    let verification = Box::pin(async {
+        let verified = verify(owner, &name, &*reader, topics, &progress).await?;
+        let has_problem =
+            |it: &&VerifiedTopic| it.report.as_ref().is_some_and(|it| !it.problems.is_empty());
+        suspects.extend(verified.topics.iter().filter(has_problem).map(|it| it.topic.clone()));
+        Ok::<_, Error>(verified)
+    });
     let outcome = tokio::select! {
         outcome = cancellable(inbox, outbox, &progress, verification) => outcome,
         () = owner.closing() => Err(owner.shut_down("run the command again")),
     };
     Box::pin(target.close()).await?;
+    if !suspects.is_empty() && owner.region().is_ok() && !matches!(to, Remote::Pulsar(_)) {
+        Box::pin(hold_lost_entries(owner, &name, &suspects)).await;
+    }
     outcome
+}
+
+/// It asks the remote at the replications' address, because the comparison may have read a backup.
+async fn hold_lost_entries(owner: &Owner, remote: &str, topics: &[String]) {
+    let record = |admin| async move { record_losses(&admin, remote, topics).await };
+    if let Err(error) = asking((owner, &owner.admin), remote, None, record).await {
+        tracing::warn!("retention may delete the entries that {remote} has lost: {error}");
+    }
 }
 
 /// A topic that fails does not affect the others, unless the remote is unreachable.

@@ -22,19 +22,20 @@ pub(super) async fn serve(
     region.list_watermarks(&cluster.into(), &topics).await.map_err(Failure::failed)
 }
 
-/// Runs an operation that asks the remote. Without a running replication, it uses the stored address.
+/// Runs an operation that asks the remote. Without a running replication, it uses the `given`
+/// address, or else the stored one.
 pub(super) async fn asking<T, F: Future<Output = Result<T, Error>>>(
     (owner, admin): (&Owner, &Admin),
     remote: &str,
+    given: Option<config::Remote>,
     operation: impl FnOnce(Admin) -> F,
 ) -> Result<T, Error> {
-    let Some(address) = address_to_ask(admin, remote).await? else {
+    let given = given.map(|it| it.address_as(remote));
+    let Some(address) = address_to_ask(admin, remote, given).await? else {
         return operation(admin.clone()).await;
     };
     let unusable = |cause: &dyn std::fmt::Display| {
-        Error::other(format!(
-            "cannot ask {remote} at its last address: {cause}; run georepl replicate with the current one"
-        ))
+        Error::other(format!("cannot ask {remote}, because its address is unusable: {cause}"))
     };
     let to = config::Remote::read(address.into()).map_err(|error| unusable(&error))?;
     let target = Target::unconnected(owner, remote, &to, <_>::default(), false);

@@ -132,3 +132,43 @@ fn commands_ask_a_remote_that_has_trimmed_everything_and_then_lost_the_rest() {
     regions.run("replicate --from west --to east.backup --all", 0);
     assert_eq!(regions.orders("east.backup"), 5);
 }
+
+#[test]
+fn loss_that_verify_has_found_at_the_remote_holds_retention() {
+    let regions = Regions::new();
+    regions.copy("east", "east.backup");
+    regions.send("orders", "east");
+    regions.run("verify --from west --to east.backup", 1);
+    regions.run("status --region west", 0);
+
+    regions.copy("east.backup", "east");
+    regions.run("verify --from west --to east", 1);
+    regions.run("topic retention --region west orders --time 0s --yes", 0);
+    assert!(!regions.run("resend --region west --remote east --yes", 0).contains("deleted"));
+    regions.run("replicate --from west --to east --all", 0);
+    assert_eq!(regions.orders("east"), 10);
+}
+
+#[test]
+fn resend_asks_at_the_configured_address_and_keeps_a_late_start() {
+    let regions = Regions::new();
+    regions.run("replicate --from west --to north --all --start latest", 0);
+    regions.copy("north", "new-disk");
+    regions.send("orders", "north");
+    let config = "region = 'west'\n[remote.north]\nurl = 'new-disk'\n";
+    std::fs::write(regions.0.path().join("west.toml"), config).unwrap();
+    regions.run("resend --config west.toml --remote north --yes", 0);
+    regions.run("replicate --from west --to new-disk --all", 0);
+    assert_eq!(regions.orders("new-disk"), 5);
+}
+
+#[test]
+fn why_advises_a_refill_where_resend_would_refuse() {
+    let regions = Regions::new();
+    regions.run("publish --region east orders --input lines", 0);
+    regions.run("replicate --from east --to west --all", 0);
+    std::fs::remove_dir_all(regions.0.path().join("east")).unwrap();
+    regions.run("replicate --from west --to east --all", 1);
+    let why = regions.run("why --region west", 1);
+    assert!(why.contains("refill it") && !why.contains("georepl resend"), "{why}");
+}

@@ -137,6 +137,13 @@ fn fill(command: &Command, flags: &mut Flags) -> Result<(), Error> {
             }
         }
     }
+    if let (Some(file), Some((_, name)), "resend") =
+        (&file, flags.find("--remote"), command.get_name())
+        && !flags.has("--to")
+        && let Some(address) = name.to_str().and_then(|name| file.address_to_ask(name))
+    {
+        flags.add("--to", address);
+    }
     match (region, file) {
         _ if is_complete => {}
         (Some(region), _) => flags.add(source, region),
@@ -228,6 +235,15 @@ impl File {
             )));
         }
         Ok(Some(address))
+    }
+
+    /// It does not fail, because a running daemon asks its remotes without it.
+    fn address_to_ask(&self, name: &str) -> Option<PathBuf> {
+        let remote = &self.config.remotes.get(name)?.url.0;
+        Some(match remote {
+            Remote::Region(location) if let Ok(path) = self.locate(name, location) => path,
+            _ => remote.address_as(name).into(),
+        })
     }
 
     /// A relative path in the file is meant for the daemon's working directory, which is unknown.

@@ -285,6 +285,10 @@ Examples:
     Resend {
         #[command(flatten)]
         of: PauseArgs,
+        /// Where to ask the remote if no replication to it is running [default: its address in --config, or
+        /// that of the last replication]
+        #[arg(long, value_name = "ADDRESS", value_parser = OsStringValueParser::new().try_map(Remote::read))]
+        to: Option<Remote>,
         #[command(flatten)]
         confirm: Confirmation,
     },

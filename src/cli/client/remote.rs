@@ -13,6 +13,7 @@ use super::view::View;
 use crate::cli::args::{Confirmation, PauseArgs, RemoteCommand};
 use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
+use crate::config::Remote;
 use crate::control::Failure;
 use crate::control::protocol::Command;
 
@@ -45,12 +46,14 @@ pub(super) async fn set_paused(
 
 pub(super) async fn resend(
     args: PauseArgs,
+    to: Option<Remote>,
     confirm: &Confirmation,
     interrupt: Interrupt,
 ) -> Result<Health, Failure> {
     let PauseArgs { at, topics, matching, remote, output } = args;
+    let to = to.map(Remote::absolute);
     let command =
-        Command::Resend { remote, topics, run: confirm.run(), consent: confirm.consent() };
+        Command::Resend { remote, to, topics, run: confirm.run(), consent: confirm.consent() };
     print_response(&at.region, command.matching(matching.globs()), &output, interrupt, resent).await
 }
 
@@ -58,12 +61,19 @@ fn resent(out: &mut dyn Write, report: &RemoteChange) -> io::Result<Health> {
     let RemoteChange { remote, done, changed, unchanged, backlog, lost, .. } = report;
     let will = if *done { "will" } else { "would" };
     let (entries, topics) = (counted(*backlog, "entry"), counted(changed.len(), "topic"));
-    writeln!(out, "{entries} of {topics} {will} be sent to {remote} again")?;
+    if !changed.is_empty() {
+        // The replicator filters some of them again, such as the remote's own.
+        writeln!(out, "{entries} of {topics}, at most, {will} be sent to {remote} again")?;
+    }
     if !unchanged.is_empty() {
         writeln!(out, "{remote} has lost nothing of {}", counted(unchanged.len(), "topic"))?;
     }
     if *lost > 0 {
-        writeln!(out, "{lost} entries cannot be sent, because the source has deleted them")?;
+        writeln!(
+            out,
+            "{remote} may also lack about {} that the source has deleted",
+            counted(*lost, "entry")
+        )?;
     }
     failures(out, "not changed", &report.failed)
 }

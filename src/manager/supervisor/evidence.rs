@@ -76,7 +76,7 @@ impl Evidence<'_> {
         }
         .gap();
         let has_gap = gap.is_some();
-        replication.set_loss(loss::unresolved(&self.cursor, remote.name()).await);
+        replication.set_loss(loss::unresolved(self.region, &self.cursor, remote.name()).await);
         // A single run has done its part. In a mesh, the next one returns the messages.
         if !options.until_drained {
             replication.set_gap(gap);

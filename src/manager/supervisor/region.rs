@@ -274,7 +274,7 @@ impl<'a> RegionAttempt<'a> {
         let cursor = self.open_cursor(topic).await?;
         cursor.close().await.map_err(Error::other)?;
         replication.set_quarantine(cursor.progress().kept.len());
-        replication.set_loss(loss::unresolved(&cursor, remote.name()).await);
+        replication.set_loss(loss::unresolved(self.region, &cursor, remote.name()).await);
         replication.started(Phase::Paused(topic.clone(), cursor.mark_delete_offset()));
         match options.until_drained {
             true => Err(Error::found(paused())),
@@ -382,7 +382,7 @@ impl<'a> RegionAttempt<'a> {
             }
             (Outcome::Outdated, _) => (reason, Phase::Starting, Next::Reload),
             (Outcome::Blocked(cause), _) => {
-                let lost = loss::unresolved(cursor, remote).await;
+                let lost = loss::unresolved(self.region, cursor, remote).await;
                 let remedies = lost
                     .filter(|_| !self.job.options.restore)
                     .map(|it| it.remedies)

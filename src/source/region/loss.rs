@@ -3,18 +3,49 @@
 use georepl_cursor::{ManagedCursor, ManagedLedger, Position, Progress};
 use georepl_replicator::failback;
 
-use super::stops;
-
+use super::{restores, stops};
+use crate::error::Error;
 use crate::finding::{Finding, Remedy};
-use crate::source::remote_loss;
+use crate::region::Region;
+use crate::source::{RunOptions, remote_loss};
 
 /// The loss on either side that the last handshake revealed, unless an operator has resolved it.
-pub(crate) async fn unresolved(cursor: &ManagedCursor, remote: &str) -> Option<Finding> {
-    let can_resend = || failback::last_kept(&cursor.progress()).is_ok();
-    match remote_loss(&cursor.progress()) {
-        Some(loss) => Some(loss.remedy(can_resend().then_some(Remedy::Resend))),
-        None => Some(Finding::with_figures("source-loss", conflict(cursor, remote).await?)),
+pub(crate) async fn unresolved(
+    region: &Region,
+    cursor: &ManagedCursor,
+    remote: &str,
+) -> Option<Finding> {
+    let progress = cursor.progress();
+    let Some(loss) = remote_loss(&progress) else {
+        return Some(Finding::with_figures("source-loss", conflict(cursor, remote).await?));
+    };
+    if failback::last_kept(&progress).is_err() {
+        return Some(loss);
     }
+    // `resend` reports a failure of this check.
+    if progress.loss.is_some_and(|loss| loss.left.is_none())
+        && let Ok(Some(advice)) = Box::pin(needs_refill(region, cursor, remote)).await
+    {
+        return Some(loss.and(Finding::new("refill", advice)));
+    }
+    Some(loss.remedy(Remedy::Resend))
+}
+
+/// For a remote that has nothing left: why a resend is not enough. Only a restore lets it replicate to
+/// this region again, and it would refuse that afterwards.
+pub(crate) async fn needs_refill(
+    region: &Region,
+    cursor: &ManagedCursor,
+    remote: &str,
+) -> Result<Option<String>, Error> {
+    let needs_more = RunOptions::of(&cursor.progress()).was_restore
+        || restores::state(region, cursor.ledger()).await?.has_received_from(remote);
+    Ok(needs_more.then(|| {
+        format!(
+            "{remote} needs more than this region's own messages; refill it with georepl replicate \
+             --restore, or send only those with georepl seek --to earliest"
+        )
+    }))
 }
 
 /// The [`unresolved`] loss of the source.

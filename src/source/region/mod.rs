@@ -302,7 +302,7 @@ async fn stored_with(
     options.forwards |= is_spare && !restores::is_in_progress(cursor);
     Ok(ReplicationRecord {
         reached: Some(cursor.mark_delete_offset()),
-        loss: loss::unresolved(cursor, remote).await,
+        loss: loss::unresolved(region, cursor, remote).await,
         lost_entries: moves::lost_before(cursor, cursor.mark_delete_offset())
             + loss::unrecoverable(cursor.ledger(), &cursor.progress())
                 .await
