@@ -18,6 +18,8 @@ const HAD_ONLY: &str = "failback.had-only";
 const LOST: &str = "failback.lost";
 /// The value is the incarnation that the seek of a resend starts.
 const RESENDS: &str = "failback.resends";
+/// A copy of [`START`], which each seek removes. It holds for the incarnation of [`RESENDS`].
+const RESEND_START: &str = "failback.start/";
 const OF_OTHERS: &str = "failback.others/";
 const FORWARDS: &str = "forward";
 const SKIPS: &str = "restore.skip";
@@ -268,7 +270,19 @@ impl Record {
 
 /// Makes the next seek send only what the remote lacks at the following handshake.
 pub fn announce_resend(progress: &mut Progress) {
-    set(progress, RESENDS, Some(progress.incarnation.max(progress.newest_incarnation) + 1));
+    let next = progress.incarnation.max(progress.newest_incarnation) + 1;
+    let start = late_start(progress).map(|start| position_property(RESEND_START, start));
+    progress.others.retain(|name, _| !name.starts_with(RESEND_START));
+    progress.others.extend(start);
+    set(progress, RESENDS, Some(next));
+}
+
+/// The entry after which the cursor was created, if only resends have moved it since.
+pub(super) fn late_start(progress: &Progress) -> Option<Position> {
+    match progress.incarnation {
+        1 => Record::of(progress).start,
+        _ => find_position(RESEND_START, &progress.others).filter(|_| Record::resends(progress)),
+    }
 }
 
 /// Whether the next seek is that of a resend.

@@ -6,7 +6,7 @@ use georepl_cursor::{Position, Progress, Published};
 
 use super::history::{History, LOG_STEP};
 use super::marks::Mark;
-use super::record::Record;
+use super::record::{Record, late_start};
 use super::seeks::covered_by;
 
 /// A topic's stored restore state. Each `progress` is that of one of its replication cursors.
@@ -107,7 +107,7 @@ pub fn remote_log(progress: &Progress) -> Option<u64> {
 /// The last entry of this topic that a remote has kept in its loss. The error says why only an
 /// operator can choose where to continue.
 pub fn last_kept(progress: &Progress) -> Result<Option<Position>, &'static str> {
-    let Record { blocked, own_log, start, .. } = Record::of(progress);
+    let Record { blocked, own_log, .. } = Record::of(progress);
     if let Some((cause, incarnation)) = blocked
         && incarnation == progress.incarnation
     {
@@ -115,9 +115,8 @@ pub fn last_kept(progress: &Progress) -> Result<Option<Position>, &'static str> 
     }
     let left = progress.loss.and_then(|loss| loss.left);
     let left = left.filter(|left| !(1..own_log).contains(&left.incarnation));
-    // Without a seek, the cursor has sent nothing from before its start.
-    let start = start.filter(|_| progress.incarnation == 1);
-    Ok(left.map_or(start, |left| covered_by(left, progress)))
+    let start = late_start(progress).map(|position| Published { incarnation: 1, position });
+    Ok(left.or(start).and_then(|left| covered_by(left, progress)))
 }
 
 /// Whether an unused cursor of the log `log` can continue a removed one, whose incarnation the remote
