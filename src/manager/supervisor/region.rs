@@ -388,7 +388,10 @@ impl<'a> RegionAttempt<'a> {
                     .map(|it| it.remedies)
                     .unwrap_or_default();
                 let found = Finding { remedies, ..Finding::new("failed", cause) };
-                let found = loss::notes(cursor).await.into_iter().fold(found, Finding::and);
+                let found = loss::notes(self.region, cursor, remote)
+                    .await
+                    .into_iter()
+                    .fold(found, Finding::and);
                 (reason, Phase::Failed(Error::found(found)), STOPPED)
             }
             // It is retried, because a change at the remote can resolve it too.

@@ -2,6 +2,7 @@
 
 use georepl_cursor::{ManagedCursor, ManagedLedger, Position, Progress};
 use georepl_replicator::failback;
+use georepl_replicator::filter::Scope;
 
 use super::{restores, stops};
 use crate::error::Error;
@@ -19,16 +20,16 @@ pub(crate) async fn unresolved(
     let Some(loss) = remote_loss(&progress) else {
         return Some(Finding::with_figures("source-loss", conflict(cursor, remote).await?));
     };
-    if failback::last_kept(&progress).is_err() {
-        return Some(loss);
-    }
-    // `resend` reports a failure of this check.
-    if progress.loss.is_some_and(|loss| loss.left.is_none())
-        && let Ok(Some(advice)) = Box::pin(needs_refill(region, cursor, remote)).await
-    {
-        return Some(loss.and(Finding::new("refill", advice)));
-    }
-    Some(loss.remedy(Remedy::Resend))
+    let can_resend =
+        failback::last_kept(&progress).is_ok() && refill(region, cursor, remote).await.is_none();
+    Some(loss.remedy(can_resend.then_some(Remedy::Resend)))
+}
+
+/// [`needs_refill`] for a stored loss. `resend` reports a failure of this check.
+async fn refill(region: &Region, cursor: &ManagedCursor, remote: &str) -> Option<Finding> {
+    cursor.progress().loss.filter(|loss| loss.left.is_none())?;
+    let advice = Box::pin(needs_refill(region, cursor, remote)).await.ok()??;
+    Some(Finding::new("refill", advice))
 }
 
 /// For a remote that has nothing left: why a resend is not enough. Only a restore lets it replicate to
@@ -39,6 +40,7 @@ pub(crate) async fn needs_refill(
     remote: &str,
 ) -> Result<Option<String>, Error> {
     let needs_more = RunOptions::of(&cursor.progress()).was_restore
+        || Scope::of(&cursor.progress(), false).restore_before.is_some()
         || restores::state(region, cursor.ledger()).await?.has_received_from(remote);
     Ok(needs_more.then(|| {
         format!(
@@ -83,13 +85,16 @@ pub(crate) async fn unrecoverable(
     Some((text, entries))
 }
 
-/// The [`unrecoverable`] entries, and the cause of a blocked failback.
-pub(crate) async fn notes(cursor: &ManagedCursor) -> Vec<Finding> {
+/// The [`unrecoverable`] entries, and why a resend is not enough.
+pub(crate) async fn notes(region: &Region, cursor: &ManagedCursor, remote: &str) -> Vec<Finding> {
     let deleted = unrecoverable(cursor.ledger(), &cursor.progress())
         .await
         .map(|it| Finding::with_figures("unrecoverable", it.0));
-    let failback = failback::explain(&cursor.progress()).map(|it| Finding::new("failback", it));
-    deleted.into_iter().chain(failback).collect()
+    let obstacle = match failback::explain(&cursor.progress()) {
+        Some(cause) => Some(Finding::new("failback", cause)),
+        None => refill(region, cursor, remote).await,
+    };
+    deleted.into_iter().chain(obstacle).collect()
 }
 
 /// `left` is the last entry that the remote still has, and `last` the last that it confirmed.

@@ -308,7 +308,7 @@ async fn stored_with(
                 .await
                 .map_or(0, |(_, entries)| entries),
         resent: moves::resent(cursor),
-        notes: loss::notes(cursor).await,
+        notes: loss::notes(region, cursor, remote).await,
         gap,
         remote_address: region.address_of(remote).await,
         is_restoring: restores::is_in_progress(cursor),
