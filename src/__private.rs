@@ -45,8 +45,8 @@ pub fn with_remote(admin: &Admin, remote: Remote) -> Admin {
     admin.clone().with_remote(remote)
 }
 
-pub async fn record_losses(admin: &Admin, remote: &str, topics: &[String]) -> Result<(), Error> {
-    admin.record_losses(remote, topics).await
+pub async fn record_losses(admin: &Admin, remote: &str) -> Result<(), Error> {
+    admin.record_losses(remote).await
 }
 
 pub async fn remove_drained(

@@ -13,7 +13,7 @@ use crate::error::{Error, ErrorKind};
 use crate::finding::counted;
 use crate::manager::Remote;
 use crate::manager::watermarks::{Answer, ask, record};
-use crate::region::{Action, Request};
+use crate::region::{Action, Contact, Request};
 use crate::source::region::{lookup, loss, moves};
 use crate::source::{Link, Mode, Move};
 
@@ -75,6 +75,15 @@ impl Admin {
         if report.changed.is_empty() {
             return Ok(RemoteChange { done: true, ..report });
         }
+        // The next suggested command must lead to the remote that has been asked.
+        if let Some(asked) = &self.remote
+            && let Some(address) = &*asked.unrecorded_address.lock().await
+        {
+            self.try_region()?
+                .record_address(remote, address, Contact::Agreed)
+                .await
+                .map_err(Error::other)?;
+        }
         let resend = async |topic: String| match self
             .at_owner(Request::new(Action::Resend, &topic, remote))
             .await?
@@ -85,11 +94,16 @@ impl Admin {
         self.carry_out(report, resend).await
     }
 
-    /// Asks the remote about these topics, and stores their losses, which then hold retention.
-    pub(crate) async fn record_losses(&self, remote: &str, topics: &[String]) -> Result<(), Error> {
-        let answers = self.ask(remote, topics).await;
-        let errors = self.record_answers(remote, topics, &answers).await?;
-        errors.into_iter().flatten().next().map_or(Ok(()), Err)
+    /// Asks the remote about all topics, and stores their losses, which then hold retention.
+    pub(crate) async fn record_losses(&self, remote: &str) -> Result<(), Error> {
+        let topics = self.topics().await?;
+        let answers = self.ask(remote, &topics).await;
+        let unstored = self.record_answers(remote, &topics, &answers).await?;
+        if answers.is_empty() {
+            return Err(Error::new(ErrorKind::Unreachable, "its address is unknown"));
+        }
+        let unasked = answers.into_values().filter_map(Result::err);
+        unasked.chain(unstored.into_iter().flatten()).next().map_or(Ok(()), Err)
     }
 
     /// For a command that has connected to the remote itself.
@@ -286,7 +300,7 @@ fn describe_cost(report: &RemoteChange) -> String {
         (counted(report.backlog, "entry"), counted(report.changed.len(), "topic"));
     let mut cost = format!("{entries} of {topics} would be sent again");
     if report.lost > 0 {
-        cost += &format!(", and {} that the source has deleted would be given up", report.lost);
+        cost += ", and any that the source has deleted would be given up";
     }
     cost
 }

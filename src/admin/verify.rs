@@ -189,7 +189,8 @@ impl Admin {
                 };
                 report
                     .problems
-                    .push(format!("{remote} has lost entries that it had confirmed; {remedy}"));
+                    .push(format!("{remote} has lost entries that it had confirmed, unless this is its backup or needs \
+                     another --map; {remedy}"));
                 if cursor.progress.loss.is_none() {
                     self.manager.watches().suspect(remote);
                 }

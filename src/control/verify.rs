@@ -33,12 +33,11 @@ pub(super) async fn run(
     let topics = owner.admin.partitions_of(&topics).await?;
     let (name, target) = Box::pin(Target::for_reading(owner, &to, (&names, &topics))).await?;
     let (reader, progress) = (names.copies(target.remote.clone()), ProgressSender::default());
-    let mut suspects = Vec::new();
+    let mut may_have_lost = false;
     let verification = Box::pin(async {
         let verified = verify(owner, &name, &*reader, topics, &progress).await?;
-        let has_problem =
-            |it: &&VerifiedTopic| it.report.as_ref().is_some_and(|it| !it.problems.is_empty());
-        suspects.extend(verified.topics.iter().filter(has_problem).map(|it| it.topic.clone()));
+        may_have_lost =
+            verified.topics.iter().flat_map(|it| &it.report).any(|it| !it.problems.is_empty());
         Ok::<_, Error>(verified)
     });
     let outcome = tokio::select! {
@@ -46,16 +45,20 @@ pub(super) async fn run(
         () = owner.closing() => Err(owner.shut_down("run the command again")),
     };
     Box::pin(target.close()).await?;
-    if !suspects.is_empty() && owner.region().is_ok() && !matches!(to, Remote::Pulsar(_)) {
-        Box::pin(hold_lost_entries(owner, &name, &suspects)).await;
+    if may_have_lost && owner.region().is_ok() && !matches!(to, Remote::Pulsar(_)) {
+        Box::pin(hold_lost_entries(owner, &name, to)).await;
     }
     outcome
 }
 
-/// It asks the remote at the replications' address, because the comparison may have read a backup.
-async fn hold_lost_entries(owner: &Owner, remote: &str, topics: &[String]) {
-    let record = |admin| async move { record_losses(&admin, remote, topics).await };
-    if let Err(error) = asking((owner, &owner.admin), remote, None, record).await {
+/// The comparison may have read a backup, so its address counts only if the replications' does not respond.
+async fn hold_lost_entries(owner: &Owner, remote: &str, compared: Remote) {
+    let record = |admin| async move { record_losses(&admin, remote).await };
+    let mut held = asking((owner, &owner.admin), remote, None, record).await;
+    if held.as_ref().is_err_and(|error| error.kind() == ErrorKind::Unreachable) {
+        held = asking((owner, &owner.admin), remote, Some(compared), record).await;
+    }
+    if let Err(error) = held {
         tracing::warn!("retention may delete the entries that {remote} has lost: {error}");
     }
 }

@@ -29,7 +29,7 @@ pub struct Remote {
     pub(super) producer: Arc<dyn RemoteProducer>,
     pub(super) is_region: bool,
     /// As the command line takes it. The first replication that reaches the remote stores it.
-    pub(super) unrecorded_address: Arc<Mutex<Option<String>>>,
+    pub(crate) unrecorded_address: Arc<Mutex<Option<String>>>,
     pub(super) limits: Arc<Limits>,
     pub(super) rate: Option<Rate>,
     pub(crate) names: NameMap,

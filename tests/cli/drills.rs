@@ -141,9 +141,11 @@ fn loss_that_verify_has_found_at_the_remote_holds_retention() {
     regions.run("verify --from west --to east.backup", 1);
     regions.run("status --region west", 0);
 
-    regions.copy("east.backup", "east");
-    regions.run("verify --from west --to east", 1);
+    regions.send("other", "east");
+    std::fs::remove_dir_all(regions.0.path().join("east")).unwrap();
+    regions.run("verify --from west --to east.backup other", 1);
     regions.run("topic retention --region west orders --time 0s --yes", 0);
+    regions.copy("east.backup", "east");
     assert!(!regions.run("resend --region west --remote east --yes", 0).contains("deleted"));
     regions.run("replicate --from west --to east --all", 0);
     assert_eq!(regions.orders("east"), 10);
@@ -160,6 +162,13 @@ fn resend_asks_at_the_configured_address_and_keeps_a_late_start() {
     regions.run("resend --config west.toml --remote north --yes", 0);
     regions.run("replicate --from west --to new-disk --all", 0);
     assert_eq!(regions.orders("new-disk"), 5);
+
+    regions.copy("new-disk", "third-disk");
+    regions.run("topic delete --region third-disk orders --yes", 0);
+    regions.run("resend --region west --remote north --to third-disk --yes", 0);
+    assert!(regions.run("why --region west", 1).contains("third-disk"));
+    regions.run("replicate --from west --to third-disk --all", 0);
+    assert_eq!(regions.orders("third-disk"), 5);
 }
 
 #[test]
@@ -171,4 +180,9 @@ fn why_advises_a_refill_where_resend_would_refuse() {
     regions.run("replicate --from west --to east --all", 1);
     let why = regions.run("why --region west", 1);
     assert!(why.contains("refill it") && !why.contains("georepl resend"), "{why}");
+
+    regions.run("replicate --from west --to spare --all --restore", 0);
+    regions.run("replicate --from west --to spare --all", 0);
+    regions.run("topic delete --region spare orders --yes", 0);
+    assert!(regions.run("resend --region west --remote spare --yes", 1).contains("refill it"));
 }

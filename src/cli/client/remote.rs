@@ -71,8 +71,7 @@ fn resent(out: &mut dyn Write, report: &RemoteChange) -> io::Result<Health> {
     if *lost > 0 {
         writeln!(
             out,
-            "{remote} may also lack about {} that the source has deleted",
-            counted(*lost, "entry")
+            "{remote} may also lack an unknown number of entries that the source has deleted"
         )?;
     }
     failures(out, "not changed", &report.failed)
