@@ -1,9 +1,11 @@
 //! Explores the machine that moves a remote subscription, with a consumer at the source, two-way
 //! replication, markers at the remote, reordered copies, lost acknowledgements and restarts.
+//! With indexes, receipts get lost, and the source trims its echoes before a sync can read them.
 
 use std::collections::BTreeSet;
 
 use georepl::cursor::{Place, Position};
+use georepl::replicator::pulsar::__private::{CopyIndex, EchoIndex, take_copies, take_echoes};
 use georepl::replicator::pulsar::failover::machine::{Acked, Ledgers, Machine, Scanned, Side};
 use georepl::storage::{EntryId, LedgerId};
 use georepl_tests::explore::{World, explore};
@@ -24,6 +26,8 @@ enum Action {
     WriteMarker,
     /// Copies the source's entry with this index.
     Copy(usize),
+    /// The same, but the session ends before the receipt.
+    CopyInDoubt(usize),
     /// Copies the remote's next local message to the source.
     Echo,
     Consume,
@@ -61,6 +65,11 @@ struct Model {
     handed_over: usize,
     acked: BTreeSet<usize>,
     machine: Option<Machine>,
+    indexes: Option<(CopyIndex, EchoIndex)>,
+    /// The source trims each entry once it is consumed.
+    trims: bool,
+    /// No receipt was lost, and no process has restarted.
+    has_all_receipts: bool,
     cumulative: Option<usize>,
     individual: Vec<usize>,
     faults: u8,
@@ -87,7 +96,48 @@ fn place(entries: usize) -> Place {
         .map_or_else(|| Place::before(position(0)), |last| Place::after(position(last)))
 }
 
+fn ledgers_of(log: &[Message]) -> Ledgers {
+    Ledgers::new((1..=log.len()).filter(|n| n % 2 == 0 || *n == log.len()).map(place).collect())
+}
+
 impl Model {
+    fn indexed(self) -> Self {
+        Self { indexes: Some(<_>::default()), ..self }
+    }
+
+    fn copy(&mut self, at: usize, has_receipt: bool) {
+        match &mut self.indexes {
+            Some((copies, _)) if has_receipt => {
+                copies.record(position(self.remote.len()), Some(position(at)), false);
+            }
+            Some((copies, _)) => copies.doubt(),
+            None => {}
+        }
+        self.has_all_receipts &= has_receipt;
+        self.remote.push(self.source[at]);
+    }
+
+    fn echo(&mut self) {
+        let Some(message @ Message::East(number)) = self.next_echo() else { unreachable!() };
+        if let Some((_, echoes)) = &mut self.indexes {
+            let original = self.remote.iter().position(|it| *it == message).unwrap();
+            echoes.record(position(self.source.len()), position(original), number.into(), false);
+            echoes.advance(place(self.source.len() + 1));
+        }
+        self.source.push(message);
+    }
+
+    fn restart(&mut self) {
+        (self.machine, self.faults) = (None, self.faults - 1);
+        let Some((copies, echoes)) = &mut self.indexes else { return };
+        let (source, remote) = (ledgers_of(&self.source), ledgers_of(&self.remote));
+        let checkpoint = std::mem::take(copies).checkpoint(&source, &remote);
+        copies.restore(&checkpoint, &source, &remote);
+        *echoes = EchoIndex::default();
+        echoes.start(0, place(self.source.len()));
+        self.has_all_receipts = false;
+    }
+
     fn new(runs_max: usize, limits: [u8; 2], faults: u8) -> Self {
         let (source, remote, acked, individual) = Default::default();
         let (consumed, polled, machine, cumulative, marks) = (0, (0, 0), None, None, 0);
@@ -101,6 +151,9 @@ impl Model {
             polled,
             single: [None; 2],
             has_singles: false,
+            indexes: None,
+            trims: false,
+            has_all_receipts: true,
             handed_over: 0,
             acked,
             machine,
@@ -134,9 +187,9 @@ impl Model {
     fn sync(&mut self) {
         let range = |index: &usize| Place::before(position(*index))..Place::after(position(*index));
         let ranges = self.acked.range(self.mark_delete()..).map(range).collect();
-        let acked = Acked::new(place(self.mark_delete()), ranges);
-        let ends = (1..=self.remote.len()).filter(|n| n % 2 == 0 || *n == self.remote.len());
-        let ledgers = Ledgers::new(ends.map(place).collect());
+        let mark_delete = place(self.mark_delete());
+        let acked = Acked::new(mark_delete, ranges);
+        let ledgers = ledgers_of(&self.remote);
         let machine =
             self.machine.get_or_insert_with(|| Machine::new(acked.clone(), None, self.runs_max));
         let individual = Vec::from_iter(self.single[1].iter().map(range));
@@ -149,7 +202,8 @@ impl Model {
             [(Side::Remote, &*self.remote, &*self.source), (Side::Source, source, &*self.remote)]
         {
             for (index, message) in log.iter().enumerate() {
-                if side == Side::Source && index < self.handed_over.min(self.consumed) {
+                let may_trim = self.trims || index < self.handed_over;
+                if side == Side::Source && may_trim && index < self.consumed {
                     continue;
                 }
                 let is_copy = matches!(message, Message::West(_)) == (side == Side::Remote);
@@ -160,8 +214,35 @@ impl Model {
                     origin: origin.map(position),
                     publish_time_ms: number.into(),
                 };
+                match (&mut self.indexes, side) {
+                    (Some((copies, _)), Side::Remote) => {
+                        take_copies(machine, copies, &ledgers);
+                        if machine.scan_from(side).is_none_or(|from| from > Place::before(entry.at))
+                        {
+                            continue;
+                        }
+                        assert!(
+                            !(is_copy && self.has_all_receipts) || log.contains(&Message::Marker),
+                            "a copy is read back"
+                        );
+                        copies.record(entry.at, entry.origin, false);
+                    }
+                    (Some((_, echoes)), Side::Source)
+                        if Place::before(entry.at) >= echoes.complete_from() =>
+                    {
+                        break;
+                    }
+                    (Some((_, echoes)), Side::Source) => {
+                        take_echoes(machine, echoes, Place::before(entry.at), &ledgers)
+                    }
+                    (None, _) => {}
+                }
                 machine.on_entry(side, entry, &ledgers);
             }
+        }
+        if let Some((_, echoes)) = &mut self.indexes {
+            take_echoes(machine, echoes, place(self.polled.1), &ledgers);
+            echoes.prune(mark_delete);
         }
         let mut from = place(0);
         while let Some(at) = machine.blocker(from, place(self.polled.0), &ledgers)
@@ -204,12 +285,14 @@ impl World for Model {
             (Action::RollBack { keeps_mark_delete: false }, has_faults),
             (Action::Restart, has_faults),
         ];
+        let in_doubt = missing.clone().next().filter(|_| has_faults && self.indexes.is_some());
         // A repaired entry is stored after its successor. A paused scan can delay its acknowledgement.
         let copies = missing.take(if self.runs_max > 1 { 2 } else { 1 }).map(Action::Copy);
         others
             .into_iter()
             .filter_map(|(action, is_enabled)| is_enabled.then_some(action))
             .chain(copies)
+            .chain(in_doubt.map(Action::CopyInDoubt))
             .collect()
     }
 
@@ -230,8 +313,12 @@ impl World for Model {
                 self.remote.push(Message::Marker);
                 self.markers_left -= 1;
             }
-            Action::Copy(at) => self.remote.push(self.source[at]),
-            Action::Echo => self.source.extend(self.next_echo()),
+            Action::Copy(at) => self.copy(at, true),
+            Action::CopyInDoubt(at) => {
+                self.copy(at, false);
+                self.faults -= 1;
+            }
+            Action::Echo => self.echo(),
             Action::Consume => self.consumed += 1,
             Action::ConsumeLast => self.single[0] = Some(self.source.len() - 1),
             Action::Poll => {
@@ -251,7 +338,7 @@ impl World for Model {
                 self.acked = (0..if keeps_mark_delete { self.mark_delete() } else { 0 }).collect();
                 self.faults -= 1;
             }
-            Action::Restart => (self.machine, self.faults) = (None, self.faults - 1),
+            Action::Restart => self.restart(),
         }
         let through = self.machine.as_ref().and_then(Machine::acked_through);
         if through > Some(place(self.consumed)) {
@@ -294,6 +381,16 @@ fn check(models: impl IntoIterator<Item = Model>) {
 #[test]
 fn failover_misses_nothing_and_a_sync_removes_every_repeat() {
     check([Model::new(9, [2, 1], 1), Model::new(1, [2, 1], 1)]);
+}
+
+#[test]
+fn receipts_replace_the_reads_of_the_copies() {
+    check([Model::new(9, [2, 1], 1).indexed(), Model::new(1, [2, 1], 0).indexed()]);
+}
+
+#[test]
+fn echoes_that_the_source_has_trimmed_are_acknowledged() {
+    check([Model { trims: true, ..Model::new(9, [1, 2], 0).indexed() }]);
 }
 
 #[test]

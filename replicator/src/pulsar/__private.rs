@@ -12,15 +12,19 @@ pub use super::failover::activity::Activity;
 pub use super::failover::batches::Applications;
 pub use super::failover::compaction::{Tables, Unshared};
 pub use super::failover::custody::Stage;
+use super::failover::machine::{Ledgers, Machine as SyncMachine};
 pub use super::failover::moves::Doubt;
 pub use super::failover::records::Records;
 pub use super::failover::standby::Standby;
-pub use super::failover::sync::{CutoverSync, Purpose, Round};
+pub use super::failover::sync::{CutoverSync, Purpose, Round, checkpoint_of, follow_replicator};
 pub use super::failover::undo::{Objection, UndoPlan};
 pub use super::failover::workload::ReadTimes;
 use super::failover::{
     Clients, Compaction, Positions, Settlement, Subscriptions, Synced, TopicStart,
 };
+pub use super::index::checkpoint::Checkpoint;
+pub use super::index::copies::CopyIndex;
+pub use super::index::echoes::EchoIndex;
 pub use super::policies::waiting::Waiting;
 use super::policies::{Policies, PolicyFinding, Question, Resource, Rules, Settings};
 use super::source::{CursorError, Machine, TopicState};
@@ -31,6 +35,16 @@ use crate::verify::VerifyError;
 /// Gives the model check the machine's private input.
 pub fn broker_has_discarded<E>(machine: &mut Machine<E>, end: Place) {
     machine.broker_has_discarded(end);
+}
+
+/// Lets the model check continue a scan of the remote from the index.
+pub fn take_copies(machine: &mut SyncMachine, index: &CopyIndex, remote: &Ledgers) {
+    machine.take_copies(index, remote, |_| {});
+}
+
+/// The same for a scan of the source.
+pub fn take_echoes(machine: &mut SyncMachine, index: &EchoIndex, to: Place, remote: &Ledgers) {
+    machine.take_echoes(index, to, remote);
 }
 
 /// Fails if the source cannot record that a cut-over has terminated a topic. A replication would then

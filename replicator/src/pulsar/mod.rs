@@ -33,6 +33,7 @@ pub mod wire;
 
 mod client;
 
+mod index;
 mod read;
 
 mod remote;

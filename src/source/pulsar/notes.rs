@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use georepl_cursor::{Place, Position};
-use georepl_replicator::pulsar::__private::Activity;
+use georepl_replicator::pulsar::__private::{Activity, Checkpoint};
 use georepl_replicator::pulsar::PulsarCursor;
 use georepl_replicator::pulsar::failover::{FirstSync, Synced, TopicStart};
 use georepl_replicator::pulsar::source::{
@@ -65,6 +65,8 @@ pub(crate) struct Notes {
     /// The topic when its subscriptions were first read.
     pub(crate) topic_start: Option<TopicStart>,
     pub(crate) first_sync: Option<FirstSync>,
+    /// Where the copies are at the remote.
+    pub(crate) copies: Option<Checkpoint>,
     /// The result of the latest sync.
     pub(crate) subscriptions: BTreeMap<String, Synced>,
     /// The last results of the subscriptions that the latest sync has not selected.
@@ -108,6 +110,7 @@ impl Notes {
             ("sender", &mut self.sender),
             ("first", &mut self.topic_start),
             ("first-sync", &mut self.first_sync),
+            ("copies", &mut self.copies),
             ("subscriptions", &mut self.subscriptions),
             ("unselected", &mut self.unselected),
             ("after-switch", &mut self.after_switch),
@@ -159,6 +162,7 @@ impl Notes {
             sender,
             topic_start,
             first_sync,
+            copies,
             subscriptions,
             unselected,
             after_switch,
@@ -170,6 +174,7 @@ impl Notes {
             sender,
             topic_start,
             first_sync,
+            copies,
             subscriptions,
             unselected,
             after_switch,
@@ -361,6 +366,7 @@ trait Json: Serialize + DeserializeOwned + Default + PartialEq {}
 
 impl Json for u64 {}
 impl Json for Activity {}
+impl Json for Option<Checkpoint> {}
 impl Json for Option<TopicStart> {}
 impl Json for Option<FirstSync> {}
 impl Json for BTreeMap<String, Synced> {}

@@ -44,6 +44,11 @@ impl Ledgers {
         self.0.iter().any(|end| end.ledger == place.ledger && place <= *end)
     }
 
+    /// The place after a listed ledger's last entry.
+    pub(crate) fn end_of(&self, ledger: LedgerId) -> Option<Place> {
+        self.0.binary_search_by_key(&ledger, |end| end.ledger).ok().map(|index| self.0[index])
+    }
+
     /// The first listed entry after `place`.
     pub fn next(&self, place: Place) -> Option<Position> {
         let (ledger, entries) = self.after(place).next()?;

@@ -2,6 +2,7 @@
 //!
 //! The driver scans the remote topic, whose *copies* name their source positions. In two-way
 //! replication it also scans the source topic, whose *echoes* name the remote's local messages.
+//! Both scans take from an index what the replicator has seen already.
 //!
 //! # Invariants
 //!
@@ -22,6 +23,9 @@ use super::runs::{Runs, plus};
 pub use crate::pulsar::client::acked::Acked;
 pub use crate::pulsar::client::ledgers::Ledgers;
 use crate::pulsar::client::ledgers::ORIGIN;
+use crate::pulsar::index::copies::CopyIndex;
+use crate::pulsar::index::echoes::EchoIndex;
+use crate::pulsar::index::run::Run;
 
 /// One subscription of one partition.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -136,31 +140,72 @@ impl Machine {
         if self.scan_from(side).is_none_or(|from| Place::before(at) < from) {
             return;
         }
-        let is_acked = |at| self.acked.contains(at);
-        match (side, origin) {
-            (Side::Remote, _) if is_acked(at) => {
-                let origin = origin.filter(|origin| !self.individual.contains(*origin));
-                self.acked_through = self.acked_through.max(origin.map(Place::after));
-            }
-            (Side::Remote, Some(origin)) => self.copies.insert(at, origin),
-            (Side::Remote, None) => {
+        match (side, origin.map(|origin| Run::single(at, origin, false))) {
+            (Side::Remote, Some(copy)) => self.on_copies(copy),
+            (Side::Remote, None) if !self.acked.contains(at) => {
                 self.oldest_local_ms =
                     Some(publish_time_ms.min(self.oldest_local_ms.unwrap_or(u64::MAX)));
             }
-            // An older message is from before the remote was rebuilt, and its position may be reused.
-            (Side::Source, Some(origin))
-                if Some(publish_time_ms) >= self.oldest_local_ms
-                    && remote.next(Place::before(origin)) == Some(origin)
-                    && !is_acked(origin) =>
-            {
-                self.echoes.insert(origin, at);
-            }
-            (Side::Source, _) => {}
+            (Side::Source, Some(echo)) => self.on_echoes(echo, publish_time_ms, remote),
+            (_, None) => {}
         }
         match side {
             Side::Remote => self.copies.scanned = Place::after(at),
             Side::Source => self.echoes.scanned = Place::after(at),
         }
+    }
+
+    /// Continues the scan of the remote from the index, up to the next entry that has to be read.
+    pub(crate) fn take_copies(
+        &mut self,
+        index: &CopyIndex,
+        remote: &Ledgers,
+        mut visit: impl FnMut(Run),
+    ) {
+        while let Some(run) = self.scan_from(Side::Remote).and_then(|from| index.next(from, remote))
+        {
+            visit(run);
+            self.on_copies(run);
+        }
+    }
+
+    /// Continues the scan of the source up to a place. The index must have each retained echo on the way.
+    pub(crate) fn take_echoes(&mut self, index: &EchoIndex, to: Place, remote: &Ledgers) {
+        for (run, publish_time_ms) in index.between(self.echoes.scanned, to) {
+            if self.scan_from(Side::Source).is_none() {
+                return;
+            }
+            self.on_echoes(run, publish_time_ms, remote);
+        }
+        if self.scan_from(Side::Source).is_some() {
+            self.echoes.scanned = self.echoes.scanned.max(to);
+        }
+    }
+
+    fn on_copies(&mut self, run: Run) {
+        for (part, is_acked) in self.acked.divide(run.at, run.entries) {
+            let (origin, entries) = (plus(run.origin, part.start), part.end - part.start);
+            if is_acked {
+                let unconsumed = self.individual.open_parts(origin..plus(origin, entries));
+                self.acked_through = self.acked_through.max(unconsumed.last().map(|it| it.end));
+            } else {
+                self.copies.insert_run(plus(run.at, part.start), origin, entries);
+            }
+        }
+        self.copies.scanned = run.end();
+    }
+
+    fn on_echoes(&mut self, run: Run, publish_time_ms: u64, remote: &Ledgers) {
+        // An older message is from before the remote was rebuilt, and its position may be reused.
+        if Some(publish_time_ms) >= self.oldest_local_ms
+            && let Some(originals) = run.reversed().retained(remote)
+        {
+            let open = self.acked.open_parts(originals.at..originals.end());
+            for part in open.iter().filter_map(|it| originals.within(it.start, it.end)) {
+                self.echoes.insert_run(part.at, part.origin, part.entries);
+            }
+        }
+        self.echoes.scanned = run.end();
     }
 
     /// What to acknowledge after both scans have ended or paused. `consumed` is the source

@@ -35,6 +35,7 @@ mod subscriptions;
 pub(super) mod activity;
 mod audit;
 mod foreign;
+mod indexes;
 mod late_topic;
 pub(super) mod moves;
 

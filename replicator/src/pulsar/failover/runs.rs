@@ -6,6 +6,7 @@ use std::ops::Range;
 use georepl_cursor::{Place, Position};
 
 use crate::pulsar::client::acked::Acked;
+pub(super) use crate::pulsar::index::run::plus;
 
 /// What a scan of one topic has found and the remote subscription has not acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -22,10 +23,6 @@ struct Run {
     entries: u64,
 }
 
-pub(super) fn plus(place: Place, entries: u64) -> Place {
-    Place { entries: place.entries + entries, ..place }
-}
-
 impl Runs {
     pub(super) fn new(scanned: Place) -> Self {
         Self { scanned, runs: BTreeMap::new() }
@@ -36,16 +33,30 @@ impl Runs {
     }
 
     pub(super) fn insert(&mut self, remote: Position, source: Position) {
-        let (remote, source) = (Place::before(remote), Place::before(source));
-        match self.runs.range_mut(..=remote).next_back() {
-            Some((start, run)) if remote < plus(*start, run.entries) => {}
-            Some((start, run))
-                if (remote, source)
-                    == (plus(*start, run.entries), plus(run.source, run.entries)) =>
-            {
-                run.entries += 1;
+        self.insert_run(Place::before(remote), Place::before(source), 1);
+    }
+
+    /// An entry that is known keeps its source.
+    pub(super) fn insert_run(&mut self, remote: Place, source: Place, entries: u64) {
+        let (mut at, end) = (remote, plus(remote, entries));
+        while at < end {
+            let source = plus(source, at.entries - remote.entries);
+            let free_end = self.runs.range(at..end).next().map_or(end, |(start, _)| *start);
+            let entries = free_end.entries - at.entries;
+            match self.runs.range_mut(..=at).next_back() {
+                Some((start, run)) if at < plus(*start, run.entries) => {
+                    at = plus(*start, run.entries);
+                    continue;
+                }
+                Some((start, run))
+                    if (at, source)
+                        == (plus(*start, run.entries), plus(run.source, run.entries)) =>
+                {
+                    run.entries += entries;
+                }
+                _ => drop(self.runs.insert(at, Run { source, entries })),
             }
-            _ => drop(self.runs.insert(remote, Run { source, entries: 1 })),
+            at = free_end;
         }
     }
 

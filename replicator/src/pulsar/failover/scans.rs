@@ -7,6 +7,7 @@ use georepl_cursor::{Place, Position};
 
 use super::custody::Custody;
 use super::foreign::Foreign;
+use super::indexes::Indexes;
 use super::machine::{Machine, Scanned, Side};
 use super::origin::TopicStart;
 use super::runs::Runs;
@@ -16,7 +17,13 @@ use super::workload::Sample;
 use crate::message::Facts;
 use crate::pulsar::PulsarError;
 use crate::pulsar::client::ledgers::{Ledgers, ORIGIN};
+use crate::pulsar::index::copies::LONG_RUN;
+use crate::pulsar::index::echoes::EchoIndex;
 use crate::verify::{ContentIndex, Digest, Provenance, RestoredEntries, Route, Search};
+
+/// A new reader takes several round trips. Each unexplained entry therefore raises the length of the
+/// runs that a scan skips, up to this.
+const SKIPPED_RUN_MAX: u64 = 8_192;
 
 /// What the scans have found for all subscriptions.
 pub(super) struct Findings {
@@ -102,6 +109,8 @@ pub(super) struct Scans<'a> {
     pub(super) remote_horizon: Place,
     /// As the replication in the other direction sees it.
     pub(super) back: Custody,
+    /// `None` in a restore and in a cut-over, which read every entry.
+    pub(super) indexes: Option<&'a Indexes>,
 }
 
 impl Scans<'_> {
@@ -109,16 +118,30 @@ impl Scans<'_> {
         let ledgers = self.remote_ledgers;
         self.found.foreign.begin(self.positions, ledgers.end());
         self.found.in_history.clone_from(&self.positions.in_history);
-        while let Some(from) = self.next(Side::Remote)
+        let mut skipped_run = LONG_RUN;
+        while let Some(from) = self.take_copies()
             && ledgers.next(from).is_some()
         {
             let sender = (self.sender, self.start);
-            let mut needs_restored = false;
+            let (mut needs_restored, mut skips, mut has_news) = (false, false, false);
             let visit = |entry: Scanned, facts: &Facts<'_>| {
                 needs_restored = self.needs_restored(entry);
-                if needs_restored { ControlFlow::Break(()) } else { self.on_copy(entry, facts) }
+                if needs_restored {
+                    return ControlFlow::Break(());
+                }
+                let (was_known, following) = self.add_to_index(entry, facts);
+                self.on_copy(entry, facts)?;
+                has_news |= !was_known;
+                skips = following >= if has_news { skipped_run } else { LONG_RUN };
+                if skips { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             };
             Box::pin(remote.scan((from, ledgers.end()), sender, visit)).await?;
+            if has_news {
+                skipped_run = (skipped_run * 4).min(SKIPPED_RUN_MAX);
+            }
+            if skips {
+                continue;
+            }
             let Some(source) = self.source.filter(|_| needs_restored) else { break };
             self.found.restored = Some(read_restored(source, &self.positions.ledgers).await?);
         }
@@ -136,9 +159,70 @@ impl Scans<'_> {
     /// Reads the source's copies of the remote's own messages.
     pub(super) async fn read_echoes(&mut self, remote_name: &str) -> Result<(), PulsarError> {
         let end = self.positions.ledgers.end();
+        let Some(indexes) = self.indexes else { return self.scan_source(remote_name, end).await };
+        let unindexed_end = || indexes.echoes.lock().complete_from().min(end);
+        let mut read_end = ORIGIN;
+        // A full index forgets its first echoes, also during the scan.
+        while read_end < unindexed_end() {
+            read_end = unindexed_end();
+            self.scan_source(remote_name, read_end).await?;
+        }
+        self.take_echoes(self.positions.replicated.min(end));
+        Ok(())
+    }
+
+    /// Gives the machines the indexed copies. Returns where the remote has to be read next.
+    fn take_copies(&mut self) -> Option<Place> {
+        let Some(indexes) = self.indexes else { return self.next(Side::Remote) };
+        let (index, found) = (indexes.receipts.index.lock(), &mut *self.found);
+        found.last_batch = found.last_batch.max(index.last_batch);
+        for machine in self.machines.values_mut() {
+            machine.take_copies(&index, self.remote_ledgers, |run| {
+                if let Some(first) = run.pairs().next() {
+                    found.foreign.on_copy(first, 0, self.positions);
+                }
+                if run.is_chunked {
+                    found.chunks.extend(run.pairs().map(|(_, original)| original));
+                }
+                found.last_copy = found.last_copy.max(Some(run.origin_end()));
+            });
+        }
+        self.next(Side::Remote)
+    }
+
+    /// Returns whether the index had the remote's entry, and the length of the run that follows it.
+    fn add_to_index(&self, entry: Scanned, facts: &Facts<'_>) -> (bool, u64) {
+        let Some(indexes) = self.indexes else { return (false, 0) };
+        // Any other entry may be matched by its content.
+        let is_plain = Provenance::of(facts, self.sender).is_replicated()
+            && !(self.is_unplaced(entry) && self.is_older_than_topic(entry));
+        let mut index = indexes.receipts.index.lock();
+        let was_known = index.record(entry.at, entry.origin.filter(|_| is_plain), facts.is_chunk());
+        index.last_batch = index.last_batch.max((facts.messages() > 1).then_some(entry.at));
+        (
+            was_known,
+            index.next(Place::after(entry.at), self.remote_ledgers).map_or(0, |run| run.entries),
+        )
+    }
+
+    /// Gives the machines the indexed echoes before a place, also those that the source has trimmed.
+    fn take_echoes(&mut self, to: Place) {
+        let (Some(indexes), Some(from)) = (self.indexes, self.next(Side::Source)) else { return };
+        let (index, empty) = (indexes.echoes.lock(), EchoIndex::default());
+        for (run, _) in index.between(from, to).filter(|(run, _)| run.is_chunked) {
+            self.found.chunks.extend(run.pairs().map(|(echo, _)| echo));
+        }
+        for (name, machine) in self.machines.iter_mut() {
+            let index = if self.back.has_left_backlog(name) { &empty } else { &*index };
+            machine.take_echoes(index, to, self.remote_ledgers);
+        }
+    }
+
+    async fn scan_source(&mut self, remote_name: &str, end: Place) -> Result<(), PulsarError> {
         let from = self.next(Side::Source).filter(|from| *from < end);
         let (Some(source), Some(from)) = (self.source, from) else { return Ok(()) };
         let visit = |entry: Scanned, facts: &Facts<'_>| {
+            self.take_echoes(Place::before(entry.at));
             if facts.is_chunk() {
                 self.found.chunks.insert(entry.at);
             }

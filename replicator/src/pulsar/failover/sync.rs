@@ -4,6 +4,7 @@ mod cutover;
 mod ended;
 mod holds;
 mod purpose;
+mod replication;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,11 +18,13 @@ use tokio::time::Instant;
 
 pub use self::cutover::{CutoverSync, RemoteState, Round};
 pub use self::purpose::Purpose;
+pub use self::replication::{checkpoint_of, follow_replicator};
 use super::audit::{self, Audit, Sides};
 use super::batches::{Applications, Inspection};
 use super::clients::Clients;
 use super::custody::{Custody, Subject};
 use super::foreign::FirstSync;
+use super::indexes::Indexes;
 use super::last_sync::{LastSync, RemoteView};
 use super::machine::{Acked, Acks, Machine, Side};
 use super::moves::{Inherited, Moves};
@@ -63,6 +66,7 @@ pub struct SubscriptionSync {
     ended: BTreeMap<String, Synced>,
     inherited: Inherited,
     inspections: BTreeMap<String, Inspection>,
+    indexes: Option<Indexes>,
 }
 
 /// The wait for the remote's cursor to show an acknowledgement.
@@ -102,6 +106,7 @@ impl SubscriptionSync {
             ended: BTreeMap::new(),
             inherited: Inherited::default(),
             inspections: BTreeMap::new(),
+            indexes: None,
         }
     }
 
@@ -478,6 +483,9 @@ impl SubscriptionSync {
         if self.created_ms.is_none() && ledgers.last().is_some() {
             self.created_ms = Some(self.remote.created_ms().await?);
         }
+        if let Some(indexes) = &mut self.indexes {
+            indexes.before_scans(&positions.ledgers, &ledgers).await;
+        }
         let mut scans = Scans {
             back: self.custody(positions).reversed(),
             machines: &mut self.machines,
@@ -488,10 +496,14 @@ impl SubscriptionSync {
             start: positions.start.at_remote(self.created_ms.unwrap_or(0)),
             remote_ledgers: &ledgers,
             remote_horizon: horizon,
+            indexes: self.indexes.as_ref(),
         };
         scans.read_copies(&self.remote).await?;
         if let Some((_, remote_name)) = &self.echoes {
             scans.read_echoes(remote_name).await?;
+        }
+        if let Some(indexes) = &mut self.indexes {
+            indexes.after_scans(&self.machines, &positions.ledgers, &ledgers);
         }
         self.take_back(positions);
         Box::pin(self.find_hidden(&ledgers)).await?;
@@ -504,12 +516,14 @@ impl SubscriptionSync {
             let mut machine = Machine::new(cursor, synced.through, self.purpose.runs_max());
             machine.on_individual(individual, Vec::new());
             self.machines.insert(name.into(), machine);
+            self.doubt_scanned_copies();
             self.audits.remove(name);
             self.next_audit = None;
             return;
         };
         machine.on_individual(individual, Vec::new());
         if machine.on_cursor(cursor) {
+            self.doubt_scanned_copies();
             self.audits.remove(name);
             tracing::warn!(
                 topic = self.remote.name,

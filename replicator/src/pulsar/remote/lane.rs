@@ -5,7 +5,7 @@ use std::sync::Arc;
 use georepl_cursor::Position;
 use georepl_storage::{EntryId, LedgerId};
 
-use super::machine::{Machine, Subject};
+use super::machine::{Kind, Machine, Subject};
 use super::name::Name;
 use super::producer::Producers;
 use crate::producer::{Opening, SessionEvents};
@@ -13,7 +13,9 @@ use crate::pulsar::client::address::Address;
 use crate::pulsar::client::cluster::Cluster;
 use crate::pulsar::client::connection::{Connection, Heard, Route};
 use crate::pulsar::client::error::{PulsarError, Remedy};
-use crate::pulsar::wire::{self, Command};
+use crate::pulsar::client::ledgers::place_after;
+use crate::pulsar::index::receipts::StoredCopy;
+use crate::pulsar::wire::{self, Command, MessageId};
 
 /// Added to the machine's sequence ids on the wire.
 ///
@@ -34,6 +36,8 @@ pub(super) struct Lane {
     pub(super) needs_name: bool,
     /// Why the replicator has to stop instead of opening another session.
     pub(super) fatal: Option<Arc<str>>,
+    /// The receipts since the session's last report.
+    pub(super) stored: Vec<StoredCopy>,
 }
 
 impl Lane {
@@ -46,6 +50,7 @@ impl Lane {
             assigned: None,
             needs_name: false,
             fatal: None,
+            stored: Vec::new(),
         }
     }
 
@@ -58,6 +63,7 @@ impl Lane {
             self.machine = Machine::new(cluster.config.order, next.incarnation);
             self.needs_name = false;
         }
+        self.stored.clear();
         self.opening = next;
     }
 
@@ -118,12 +124,24 @@ impl Lane {
                     }
                     None => return,
                 };
+                self.stored.extend(message_id.and_then(|id| self.stored_copy(subject, id)));
                 self.machine.receipt(subject, message_id.filter(|id| id.is_entry()));
             }
             Heard::Other(command) => self.on_command(cluster, connection.route(), *command),
             Heard::Ended(error) => self.machine.lose(error.to_string().into()),
             Heard::Message(..) => {}
         }
+    }
+
+    /// `None` for a duplicate, and for a marker, which no subscription delivers.
+    fn stored_copy(&self, subject: Subject, id: MessageId) -> Option<StoredCopy> {
+        let entry = self.machine.unanswered(subject).filter(|it| it.kind != Kind::Marker)?;
+        Some(StoredCopy {
+            at: place_after(id).entry_before()?,
+            origin: entry.position,
+            is_chunk: entry.kind == Kind::Chunk,
+            is_batch: entry.kind == Kind::Batch,
+        })
     }
 
     fn on_echo(&mut self, cluster: &Cluster, connection: &Connection) {

@@ -63,6 +63,7 @@ pub(super) struct Entry {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Kind {
     Message,
+    Batch,
     /// Consumers drop a message whose parts come out of order.
     Chunk,
     /// Its receipt names no position.
@@ -327,6 +328,12 @@ impl Machine {
             (self.anchor, self.in_doubt, self.late_writes) =
                 (Some(end), true, LateWrites::Suspected);
         }
+    }
+
+    /// The entry that waits for this receipt.
+    pub(super) fn unanswered(&self, subject: Subject) -> Option<Entry> {
+        let (entry, fate) = self.session.sends[self.session.find(subject)?];
+        (fate == Fate::Unknown).then_some(entry)
     }
 
     /// The read-back that a receipt calls for. The driver reports that receipt afterwards, because no further entry need follow.

@@ -23,6 +23,7 @@ use crate::producer::{OpenedSession, Prepared, RemoteSession, SessionEvents};
 use crate::pulsar::client::cluster::Cluster;
 use crate::pulsar::client::connection::Seat;
 use crate::pulsar::client::error::PulsarError;
+use crate::pulsar::index::receipts::Receipts;
 use crate::pulsar::wire::{self, PADDING_BYTES, Packets};
 use crate::schema::warn_of_deleted;
 use crate::session::Outgoing;
@@ -52,6 +53,8 @@ pub(super) struct Session {
     sent_before_tick: u64,
     /// The sequence id whose receipt is late, and a mark after it.
     late: Option<(u64, QueueMark)>,
+    /// Set if the topic has a subscription sync.
+    receipts: Option<Arc<Receipts>>,
 }
 
 /// What has to be done before the next entry can be sent.
@@ -98,6 +101,7 @@ impl Session {
         let (regular, schemas) = made?;
         let unverified = lane.check_name(&cluster, &producers.connection, remote, &events).await?;
         let mut session = Self {
+            receipts: Receipts::of(&cluster, &lane.opening.source),
             lookups: Lookups::new(cluster.config.schemas.as_deref()),
             cluster,
             lane,
@@ -131,6 +135,7 @@ impl Session {
             Ok(()) = superseded.changed() => self.lane.machine.lose("a newer session was opened".into()),
         }
         self.report();
+        self.receipts.iter().for_each(|receipts| receipts.end_session());
         submitted.close();
         let Self { cluster, mut lane, events, producers, regular, repair, .. } = self;
         // It keeps the replicator alive, and with that its region.
@@ -252,6 +257,7 @@ impl Session {
         let kind = match marker {
             Some(_) => Kind::Marker,
             None if is_chunk => Kind::Chunk,
+            None if messages > 1 => Kind::Batch,
             None => Kind::Message,
         };
         let send = wire::Send {
@@ -364,6 +370,10 @@ impl Session {
     }
 
     fn report(&mut self) {
+        let stored = mem::take(&mut self.lane.stored);
+        if let Some(receipts) = &self.receipts {
+            receipts.record(&stored, !self.lane.machine.is_quiet());
+        }
         let Report { irregular, receipts, lost } = self.lane.machine.take_report();
         self.events.irregular(irregular);
         self.events.receipts(receipts);

@@ -16,6 +16,7 @@ use tokio::sync::{Mutex, broadcast};
 use tokio::time::sleep_until;
 
 use super::PulsarSource;
+use super::echoes::EchoRecorder;
 use super::error::CursorError;
 use super::machine::{Gap, GapKind};
 use super::session::{Move, Omissions, Session, Shared, report_omitted};
@@ -24,6 +25,7 @@ use crate::metrics::Contact;
 use crate::pulsar::client::admin::InternalStats;
 use crate::pulsar::client::connection::Heard;
 use crate::pulsar::client::ledgers::ORIGIN;
+use crate::pulsar::index::echoes::EchoIndex;
 use crate::source::{Fetched, LogSource, ProgressUpdate, SourceError};
 
 /// One remote's position in one topic or partition. See [`PulsarSource::open`].
@@ -171,6 +173,18 @@ impl PulsarCursor {
             }
         };
         self.change(set, |session| session.store().boxed()).await
+    }
+
+    /// Records the copies of this remote's own messages from now on. `None` if the cursor is closed.
+    pub(crate) async fn record_echoes(
+        &self,
+        remote: Arc<str>,
+    ) -> Option<Arc<parking_lot::Mutex<EchoIndex>>> {
+        let mut slot = self.session.lock().await;
+        let session = slot.as_mut()?;
+        let index = session.echoes.insert(EchoRecorder::new(&session.anchor, remote)).index.clone();
+        session.start_echoes();
+        Some(index)
     }
 
     /// The notes that are stored with the anchor.

@@ -10,6 +10,7 @@
 //! TTL, backlog eviction and administrators move both without notice. The source detects that, and reports a gap.
 
 mod compacted;
+mod echoes;
 mod error;
 mod machine;
 mod prefetch;

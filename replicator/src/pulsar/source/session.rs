@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use super::anchor::{Anchor, Loaded, closed, start_at};
 use super::bookies::{BookieReader, READ_PATH};
 use super::compacted::without_compacted_out;
+use super::echoes::EchoRecorder;
 use super::error::CursorError;
 use super::holes::{Content, Holes, UNSEEN_FILTERS};
 use super::machine::{Gap, GapKind, Inspection, Machine, Question, Step};
@@ -100,6 +101,7 @@ pub(super) struct Session {
     pub(super) must_forward_to: Option<Arc<str>>,
     /// The entry that has not arrived, and at how many periodic surveys it was missing.
     overdue: Option<(Position, u32)>,
+    pub(super) echoes: Option<EchoRecorder>,
     pace: Pace,
     next_survey: Instant,
     next_ack: Instant,
@@ -177,6 +179,7 @@ impl Session {
             omissions: Omissions::default(),
             must_forward_to: None,
             overdue: None,
+            echoes: None,
             pace: Pace::default(),
             next_ack: Instant::now(),
         };
@@ -309,12 +312,19 @@ impl Session {
         let skipped = ledgers.count(from, record.place);
         self.shared.queue.lock().move_to(record.place, skipped);
         (self.machine, self.milestone) = (record.machine(), None);
+        self.start_echoes();
         self.history_left = internals.compacted;
         self.take_survey(&internals, true, unix_time_ms())?;
         self.advance().await?;
         self.write().await?;
         self.anchor.retain(&self.record, &internals).await?;
         self.store().await
+    }
+
+    pub(super) fn start_echoes(&self) {
+        if let Some(echoes) = &self.echoes {
+            echoes.index.lock().start(self.record.epoch, self.machine.place());
+        }
     }
 
     /// Records what the remote has said about a new anchor.
@@ -528,6 +538,7 @@ impl Session {
         }
         self.history_left = self.history_left.saturating_sub(entries.len() as u64);
         let place = self.machine.place();
+        self.echoes.iter().for_each(|echoes| echoes.record(entries, place));
         let mut queue = self.shared.queue.lock();
         if queue.extend(entries, place) {
             if !self.record.is_blocked() {

@@ -20,6 +20,7 @@ mod operating;
 mod options;
 mod policies;
 mod reasons;
+mod receipts;
 mod released;
 mod repeats;
 mod roles;

@@ -2,9 +2,7 @@
 
 use super::SubscriptionSync;
 use crate::pulsar::PulsarRemote;
-
-/// Per topic, subscription and side. A run takes about 64 bytes.
-const RUNS_MAX: usize = 16_384;
+use crate::pulsar::index::run::RUNS_MAX;
 
 /// A sync gets it when it is created.
 #[derive(Clone, Copy, Debug)]

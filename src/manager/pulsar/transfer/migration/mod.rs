@@ -11,7 +11,7 @@ use std::convert::Infallible;
 use async_trait::async_trait;
 use georepl_cursor::{Place, StartAt};
 use georepl_replicator::Source;
-use georepl_replicator::pulsar::__private::Records;
+use georepl_replicator::pulsar::__private::{Records, checkpoint_of, follow_replicator};
 use georepl_replicator::pulsar::failover::{Compaction, Positions, SubscriptionSync};
 use georepl_replicator::pulsar::source::Omissions;
 use georepl_replicator::pulsar::{PulsarCursor, PulsarRemote, PulsarSource, partition_of};
@@ -113,7 +113,8 @@ impl PulsarTransfer for Migration<'_> {
         let mut mirror =
             Mirror::new(job, source, Compaction::new(source, topic, client, &job.remote_topic()));
         if !job.remote.subscriptions.is_empty() {
-            let sink = Box::new(self.sync());
+            let mut sink = Box::new(self.sync());
+            follow_replicator(&mut sink, cursor, Notes::of(cursor).await.copies).await;
             let follower = metadata.follower.insert(Follower::new(job, source, cursor, sink));
             let prepared = async {
                 target::create_topic(job).await?;
@@ -276,5 +277,9 @@ impl Sink for SubscriptionSync {
             Box::pin(self.find_partial_acks(results)).await?;
         }
         Ok(())
+    }
+
+    fn update_notes(&self, notes: &mut Notes) {
+        notes.copies = checkpoint_of(self);
     }
 }

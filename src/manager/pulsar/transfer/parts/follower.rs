@@ -42,6 +42,9 @@ pub(crate) trait Sink: Send + Sync {
         positions: &Positions,
         results: &mut Results,
     ) -> Result<(), Error>;
+
+    /// Adds its own notes to the write of the results.
+    fn update_notes(&self, _notes: &mut Notes) {}
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -242,6 +245,7 @@ impl<'a> Follower<'a> {
         let mut problem = None;
         Notes::update(cursor, |notes| {
             notes.subscriptions = results;
+            self.sink.update_notes(notes);
             if is_outage {
                 // A rule's TTL moves the anchor during an outage too.
                 notes.add_unsynced(self.compared);

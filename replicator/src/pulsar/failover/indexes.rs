@@ -1,0 +1,48 @@
+//! What the sync of a running replication learns from its replicator.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::machine::{Machine, Side};
+use crate::pulsar::client::ledgers::Ledgers;
+use crate::pulsar::index::checkpoint::Checkpoint;
+use crate::pulsar::index::echoes::EchoIndex;
+use crate::pulsar::index::receipts::Receipts;
+
+pub(super) struct Indexes {
+    pub(super) receipts: Arc<Receipts>,
+    pub(super) echoes: Arc<Mutex<EchoIndex>>,
+    /// The latest one, at first that of an earlier process.
+    pub(super) checkpoint: Option<Checkpoint>,
+    pub(super) is_restored: bool,
+}
+
+impl Indexes {
+    pub(super) async fn before_scans(&mut self, source: &Ledgers, remote: &Ledgers) {
+        if !std::mem::replace(&mut self.is_restored, true)
+            && let Some(checkpoint) = &self.checkpoint
+        {
+            self.receipts.index.lock().restore(checkpoint, source, remote);
+        }
+        self.receipts.wait_for(remote.last()).await;
+    }
+
+    pub(super) fn after_scans(
+        &mut self,
+        machines: &BTreeMap<String, Machine>,
+        source: &Ledgers,
+        remote: &Ledgers,
+    ) {
+        let acknowledged = machines.values().map(|it| it.acked().mark_delete).min();
+        self.echoes.lock().prune(acknowledged.unwrap_or_else(|| remote.start()));
+
+        let scanned = machines.values().filter_map(|it| it.scan_from(Side::Remote)).min();
+        let mut copies = self.receipts.index.lock();
+        copies.prune(scanned.unwrap_or_else(|| remote.start()), remote);
+        if copies.is_checkpoint_due() {
+            self.checkpoint = Some(copies.checkpoint(source, remote));
+        }
+    }
+}

@@ -1,0 +1,36 @@
+//! Connects a sync to the replicator that runs beside it.
+
+use super::super::indexes::Indexes;
+use super::SubscriptionSync;
+use crate::pulsar::PulsarCursor;
+use crate::pulsar::index::checkpoint::Checkpoint;
+use crate::pulsar::index::receipts::Receipts;
+use crate::session::Source;
+
+/// Makes a two-way sync read only the entries that the cursor's replicator has not seen. Call it before
+/// that starts.
+pub async fn follow_replicator(
+    sync: &mut SubscriptionSync,
+    cursor: &PulsarCursor,
+    checkpoint: Option<Checkpoint>,
+) {
+    let Some((_, remote_name)) = &sync.echoes else { return };
+    let Some(echoes) = cursor.record_echoes(remote_name.clone()).await else { return };
+    let source = Source { cluster: sync.sender.clone(), topic: sync.remote.name.as_str().into() };
+    let receipts = Receipts::listen(&sync.remote.cluster, source);
+    sync.indexes = Some(Indexes { receipts, echoes, checkpoint, is_restored: false });
+}
+
+/// Store it with the anchor, for the next [`follow_replicator`].
+pub fn checkpoint_of(sync: &SubscriptionSync) -> Option<Checkpoint> {
+    sync.indexes.as_ref()?.checkpoint.clone()
+}
+
+impl SubscriptionSync {
+    /// A cursor that is new or has moved back may be that of a rebuilt cluster.
+    pub(super) fn doubt_scanned_copies(&self) {
+        if let Some(indexes) = self.indexes.as_ref().filter(|_| self.found.last_copy.is_some()) {
+            indexes.receipts.index.lock().doubt();
+        }
+    }
+}

@@ -1,0 +1,10 @@
+//! What a replication knows of the entries that both clusters have, so that a sync need not read them.
+
+pub(super) mod run;
+
+pub(super) mod checkpoint;
+
+pub(super) mod copies;
+pub(super) mod echoes;
+
+pub(super) mod receipts;
