@@ -151,12 +151,9 @@ impl<'a> Route<'a> {
 
     fn trim_in(&self, cluster: &str, topic: &str) {
         self.clusters.java(format!("admin {cluster} unload {topic}"));
-        until("the ledgers to be trimmed", || {
-            let ask = |it: &str| {
-                self.clusters.java.lock().ask(&[&format!("admin {cluster} {it} {topic}")])
-            };
-            ask("trim");
-            (ask("internals")["ledgers"].as_array()?.len() == 1).then_some(())
+        self.clusters.java_until(format!("admin {cluster} internals {topic}"), |internals| {
+            self.clusters.java.lock().ask(&[&format!("admin {cluster} trim {topic}")]);
+            internals["ledgers"].as_array().is_some_and(|it| it.len() == 1)
         });
     }
 }

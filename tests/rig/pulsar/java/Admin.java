@@ -51,7 +51,7 @@ final class Admin {
             case "subscription-type" ->
                     admin.namespaces().setSubscriptionTypesEnabled(at, Set.of(SubscriptionType.valueOf(to)));
             case "trim" -> admin.topics().trimTopic(at);
-            case "unload" -> admin.topics().unload(at);
+            case "unload" -> unload(admin, at);
             case "terminate" -> admin.topics().terminateTopic(at);
             case "quota" -> admin.namespaces().setBacklogQuota(at, BacklogQuota.builder()
                     .limitSize(Long.parseLong(to)).limitTime(-1)
@@ -119,6 +119,23 @@ final class Admin {
             default -> throw new IllegalArgumentException(words.get(0));
         }
         return null;
+    }
+
+    /** A broker loses a subscription's first acknowledgements if it is still creating the cursor's ledger. */
+    private static void unload(PulsarAdmin admin, String topic) throws Exception {
+        while (isSwitchingLedger(admin, topic)) {
+            Thread.sleep(20);
+        }
+        admin.topics().unload(topic);
+    }
+
+    private static boolean isSwitchingLedger(PulsarAdmin admin, String topic) throws Exception {
+        try {
+            var cursors = admin.topics().getInternalStats(topic).cursors.values();
+            return cursors.stream().anyMatch(cursor -> "SwitchingLedger".equals(cursor.state));
+        } catch (PulsarAdminException partitionedOrMissing) {
+            return false;
+        }
     }
 
     /** Sets a namespace's replication clusters. */
