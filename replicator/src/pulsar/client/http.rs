@@ -29,6 +29,8 @@ pub(crate) struct Connection {
     sender: SendRequest<Full<Bytes>>,
     address: Address,
     opened: Instant,
+    /// When its last response arrived, unless that was an error, after which a server may close it.
+    succeeded: Option<Instant>,
     task: AbortHandle,
 }
 
@@ -44,7 +46,7 @@ impl Connection {
         let handshake = http1::handshake(TokioIo::new(stream)).await;
         let (sender, connection) = handshake.map_err(|error| PulsarError::link(address, error))?;
         let task = tokio::spawn(connection).abort_handle();
-        Ok(Self { sender, address: address.clone(), opened: Instant::now(), task })
+        Ok(Self { sender, address: address.clone(), opened: Instant::now(), succeeded: None, task })
     }
 
     /// Sends the request, and reads a response body of at most `bytes_max`. It has no timeout.
@@ -69,7 +71,12 @@ impl Connection {
         let (head, body) = sender.send_request(request).await.map_err(failed)?.into_parts();
         let body = Limited::new(body, bytes_max).collect().await;
         let body = body.map_err(|error| PulsarError::link(address, error))?;
+        self.succeeded = head.status.is_success().then(Instant::now);
         Ok(Response::from_parts(head, body.to_bytes()))
+    }
+
+    fn is_fresh(&self) -> bool {
+        self.succeeded.is_some_and(|time| time.elapsed() < FRESH_TIME)
     }
 }
 
@@ -80,10 +87,14 @@ impl Drop for Connection {
 }
 
 impl Idle {
-    pub(crate) fn take(&self, address: &Address) -> Option<Connection> {
+    /// The latest one to this server, for a request. One that cannot be repeated gets none that the
+    /// server may be closing.
+    pub(crate) fn take(&self, address: &Address, is_repeatable: bool) -> Option<Connection> {
         let mut idle = self.0.lock();
         idle.retain(|it| it.opened.elapsed() < LIFETIME && !it.sender.is_closed());
-        let index = idle.iter().rposition(|it| it.address == *address)?;
+        let index = idle
+            .iter()
+            .rposition(|it| it.address == *address && (is_repeatable || it.is_fresh()))?;
         Some(idle.remove(index))
     }
 
@@ -98,4 +109,6 @@ impl Idle {
 
 /// A new connection has the current certificates and DNS records.
 const LIFETIME: Duration = Duration::from_secs(20);
+/// Brokers and proxies keep an idle connection open for longer.
+const FRESH_TIME: Duration = Duration::from_secs(1);
 const IDLE_MAX: usize = 32;

@@ -144,6 +144,32 @@ async fn slow_read_is_repeated_and_either_response_counts() {
 }
 
 #[tokio::test]
+async fn write_uses_a_connection_that_has_just_succeeded_and_is_never_repeated() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let config = settings(listener.local_addr().unwrap());
+    // By connection. Status 0 closes it.
+    let statuses: [&[u16]; 3] = [&[403], &[200, 200, 0], &[200]];
+    tokio::spawn(async move {
+        let mut open = Vec::new();
+        for statuses in statuses {
+            let mut stream = BufReader::new(listener.accept().await.unwrap().0);
+            for status in statuses {
+                while stream.read_line(&mut String::new()).await.unwrap() > 2 {}
+                let response = format!("HTTP/1.1 {status} -\r\ncontent-length: 0\r\n\r\n");
+                match status {
+                    0 => stream.shutdown().await.unwrap(),
+                    _ => stream.write_all(response.as_bytes()).await.unwrap(),
+                }
+            }
+            open.push(stream);
+        }
+    });
+    for succeeds in [false, true, true, false, true] {
+        assert_eq!(Admin::of(&config).terminate(TOPIC).await.is_ok(), succeeds);
+    }
+}
+
+#[tokio::test]
 async fn unreadable_cursor_is_no_missing_subscription() {
     for (mark_delete, acks, is_valid) in
         [("3:1", "[(3:2..3:4]]", true), ("?", "[]", false), ("3:1", "[3:2-3:4]", false)]

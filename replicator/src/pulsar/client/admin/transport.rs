@@ -278,12 +278,13 @@ impl<'a> Transport<'a> {
             Ok(response)
         };
         let exchange = async {
-            // The server may have closed an idle connection, and only a read can be repeated.
-            if method == Method::GET
-                && let Some(idle) = self.shared.idle.take(address)
-                && let Ok(response) = send(idle).await
-            {
-                return Ok(response);
+            // The server may be closing an idle connection, and only a read can be repeated.
+            let is_read = method == Method::GET;
+            if let Some(idle) = self.shared.idle.take(address, is_read) {
+                let response = send(idle).await;
+                if response.is_ok() || !is_read {
+                    return response;
+                }
             }
             send(http::Connection::open(self.config.dial(address).await?, address).await?).await
         };
