@@ -224,6 +224,10 @@ impl PulsarRemote {
             let now = self.partitions(topic).await?;
             Ok::<_, PulsarError>(now.is_some_and(|now| (1..count).contains(&now)))
         };
+        // The partitions of a topic that is large enough do not wait for each other.
+        if !is_short().await? {
+            return Ok(());
+        }
         let _turn = self.cluster.preparing(topic).await;
         if !is_short().await? {
             return Ok(());
