@@ -179,7 +179,7 @@ impl PulsarRemote {
             return Ok(vec![Threat::Backlog(cause)]);
         }
         let admin = self.cluster.limited_admin();
-        let stats = admin.using(reading).backlog_stats(topic).await?;
+        let stats = admin.using(&reading.renewing()).backlog_stats(topic).await?;
         if let Some(name) = subscriptions.iter().find(|it| !stats.subscriptions.contains_key(**it))
         {
             return Ok(vec![Threat::Backlog(format!(

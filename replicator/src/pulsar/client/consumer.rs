@@ -45,6 +45,8 @@ impl<'a> Subscribe<'a> {
         connection: &Arc<Connection>,
         mailbox: Arc<Mailbox<Heard>>,
     ) -> Result<Seat, PulsarError> {
+        let address = &connection.route().address;
+        tracing::trace!(%address, topic = self.topic, subscription = self.name, "subscribe");
         let seat = connection.seat(mailbox, READER);
         let subscribe = wire::Subscribe {
             topic: self.topic.into(),

@@ -18,6 +18,7 @@ impl Run<'_> {
     /// It replaces what was `found`.
     pub(super) async fn examine(&self, phase: Phase, found: &mut Found) -> Result<(), Error> {
         *found = Found::default();
+        self.backlogs.lock().clear();
         let names = self.select().await?;
         let unexamined = |topic: &String| Facts::new(topic, self.remote.topic_name(topic), phase);
         found.partitions =
@@ -102,6 +103,7 @@ impl Run<'_> {
             found.blockers.push(Blocker::new(BlockerReason::Policies, None, error));
         }
         if self.request.scope == Scope::All {
+            sync.use_backlogs(std::mem::take(&mut self.backlogs.lock()));
             sync.hold(&partitions).await;
         }
         found.policies = Check::Done(sync.findings());

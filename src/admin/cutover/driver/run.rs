@@ -45,6 +45,8 @@ pub(crate) struct Run<'a> {
     /// The replications that this cut-over has started, by partition.
     pub(super) replications: Mutex<BTreeMap<String, Started>>,
     pub(super) attendance: Mutex<Attendance>,
+    /// What the current pass has read of the remote's backlogs, by partition there.
+    pub(super) backlogs: Mutex<BTreeMap<String, Reading>>,
     pub(super) policies: Mutex<Option<Carried<'a>>>,
 }
 
@@ -111,6 +113,7 @@ impl<'a> Run<'a> {
             progress: Mutex::default(),
             replications: Mutex::default(),
             attendance: Mutex::default(),
+            backlogs: Mutex::default(),
             policies: Mutex::default(),
         })
     }

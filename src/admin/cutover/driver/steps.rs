@@ -328,6 +328,7 @@ impl Partition<'_, '_> {
         let reading = &self.readings.remote;
         let threats = reading.threats(run.client, &facts.remote_topic, &names).await?;
         let inactive_lifetime = reading.inactive_lifetime(run.client, &facts.remote_topic).await?;
+        run.backlogs.lock().insert(facts.remote_topic.clone(), reading.backlogs());
         // The subscriptions have been idle at the remote since the copy began.
         if writes && threats.contains(&Threat::IdleExpiry) {
             run.sync(facts).mark_active().await?;

@@ -6,11 +6,11 @@ mod source;
 mod stored;
 mod switched;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use georepl_replicator::pulsar::__private::{Readings, apply_unless};
+use georepl_replicator::pulsar::__private::{Reading, Readings, apply_unless};
 use georepl_replicator::pulsar::PulsarRemote;
 use georepl_replicator::pulsar::policies::{
     COMPACTED, Live, Origin, Policies, PolicyFinding, PolicyOutcome, Resource, Rules,
@@ -44,6 +44,8 @@ pub(crate) struct PolicySync<'a> {
     permitted: BTreeSet<Resource>,
     /// The partitions that the caller has just compared.
     equal: BTreeSet<String>,
+    /// What the caller has just read of the remote's backlogs, by partition there.
+    backlogs: BTreeMap<String, Reading>,
     /// A sync that has started since then need not be repeated.
     since: Instant,
     /// Only for the comparison of one partition.
@@ -65,6 +67,7 @@ impl<'a> PolicySync<'a> {
             yields: false,
             permitted: BTreeSet::new(),
             equal: BTreeSet::new(),
+            backlogs: BTreeMap::new(),
             since: Instant::now(),
             readings: None,
         }
@@ -102,6 +105,11 @@ impl<'a> PolicySync<'a> {
     /// Makes [`examine`](Self::examine) cover only the partition's topic and namespace.
     pub(crate) fn skip_partition(&mut self, topic: &str) {
         self.equal.insert(topic.into());
+    }
+
+    /// Makes [`hold`](Self::hold) judge these backlogs without reading them again.
+    pub(crate) fn use_backlogs(&mut self, backlogs: BTreeMap<String, Reading>) {
+        self.backlogs = backlogs;
     }
 
     fn has_permissions(&self, resource: &Resource) -> bool {

@@ -189,7 +189,9 @@ impl PolicySync<'_> {
             let setting = (&*finding.setting, value);
             let mut exposure =
                 if selected.contains(&partition) { Exposure::Aged } else { Exposure::Foreign };
-            let mut harm = policies.endangered(&partition, setting, (&exposure, true)).await?;
+            let reading = self.backlogs.get(&partition).cloned().unwrap_or_default();
+            let backlogs = reading.policies(Policies::of_remote(client));
+            let mut harm = backlogs.endangered(&partition, setting, (&exposure, true)).await?;
             // The source may treat the originals no better.
             if harm.is_some() && exposure != Exposure::Foreign {
                 if let Some(source) = self.source.pulsar().filter(|_| covers(here, &original)) {
@@ -199,7 +201,7 @@ impl PolicySync<'_> {
                 let pair = (Resource::Partition(original), Resource::Partition(partition.clone()));
                 let (record, _) = self.read_pair(&pair, self.since).await?;
                 let has_history = record.settings.contains_key(HISTORY);
-                harm = policies.endangered(&partition, setting, (&exposure, has_history)).await?;
+                harm = backlogs.endangered(&partition, setting, (&exposure, has_history)).await?;
             }
             let Some(harm) = harm else { return Ok(None) };
             let topic = Resource::Topic(root(&partition).into());

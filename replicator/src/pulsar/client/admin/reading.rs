@@ -10,6 +10,9 @@ use parking_lot::Mutex;
 
 use super::transport::Reply;
 
+pub(super) const BACKLOG_STATS: &str =
+    "stats?subscriptionBacklogSize=true&getEarliestTimeInBacklog=true";
+
 /// One look at a topic in one cluster. The first step that needs a response fetches it. Clones share the responses.
 #[derive(Clone, Default)]
 pub struct Reading {
@@ -31,6 +34,14 @@ impl Reading {
     #[must_use]
     pub fn renewing(&self) -> Self {
         Self { replies: self.replies.clone(), is_renewing: true }
+    }
+
+    /// Only the sizes and the ages of the backlogs. The internal stats are too large to keep for every partition.
+    #[must_use]
+    pub fn backlogs(&self) -> Self {
+        let mut replies = self.replies.lock().clone();
+        replies.retain(|path, _| path.ends_with(BACKLOG_STATS));
+        Self { replies: Arc::new(replies.into()), is_renewing: false }
     }
 
     pub(super) fn get(&self, path: &str) -> Option<Reply> {

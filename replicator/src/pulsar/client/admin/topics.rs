@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use super::error::AdminError;
 use super::internal_stats::{InternalStats, cursor_name};
 use super::paths::{escaped, topic_path, topic_resource};
+use super::reading::BACKLOG_STATS;
 use super::stats::TopicStats;
 use super::{Admin, Reply};
 use crate::pulsar::client::error::{PulsarError, one_line};
@@ -111,11 +112,8 @@ impl Admin<'_> {
 
     /// The stats with them. The broker reads an entry per subscription for that.
     pub(crate) async fn backlog_stats(self, topic: &str) -> Result<TopicStats, AdminError> {
-        let path = topic_resource(
-            topic,
-            "stats?subscriptionBacklogSize=true&getEarliestTimeInBacklog=true",
-        )?;
-        let reply = self.request(Method::GET, &path, &Value::Null).await?;
+        let path = topic_resource(topic, BACKLOG_STATS)?;
+        let reply = self.reading(&path).await?;
         if let Some(reading) = self.reading {
             reading.put(&topic_resource(topic, STATS)?, &reply);
         }
