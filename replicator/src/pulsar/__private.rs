@@ -20,17 +20,19 @@ pub use super::failover::sync::{CutoverSync, Purpose, Round, checkpoint_of, foll
 pub use super::failover::undo::{Objection, UndoPlan};
 pub use super::failover::workload::ReadTimes;
 use super::failover::{
-    Clients, Compaction, Positions, Settlement, Subscriptions, Synced, TopicStart,
+    Clients, Compaction, Positions, RoundTrip, Settlement, Subscriptions, Synced, TopicStart,
 };
 pub use super::index::checkpoint::Checkpoint;
 pub use super::index::copies::CopyIndex;
 pub use super::index::echoes::EchoIndex;
+use super::index::registry::register;
 pub use super::policies::waiting::Waiting;
 use super::policies::{Policies, PolicyFinding, Question, Resource, Rules, Settings};
 use super::source::{CursorError, Machine, TopicState};
 use super::{PulsarCursor, PulsarError, PulsarRemote, PulsarSource, Threat};
 use crate::metrics::{Contact, ReplicationMetrics};
-use crate::verify::VerifyError;
+use crate::session::Source;
+use crate::verify::{Scan, Stored, VerifyError};
 
 /// Gives the model check the machine's private input.
 pub fn broker_has_discarded<E>(machine: &mut Machine<E>, end: Place) {
@@ -55,6 +57,25 @@ pub async fn require_termination(source: &PulsarSource) -> Result<(), PulsarErro
     }
     let cause = "cannot record that a cut-over has terminated a topic; leave out --terminate";
     Err(source.admin().lacks(cause).await.into())
+}
+
+/// Ends the read-backs of the remote's topic at the last entry that it had sent to the cursor's topic.
+pub fn bound_read_backs(remote: &PulsarRemote, source: Source, cursor: &PulsarCursor) {
+    register(&remote.cluster, source, cursor.landmark());
+}
+
+/// Where the search for earlier copies starts. `None` if the remote's admin API does not show that.
+pub async fn search_start(round_trip: &RoundTrip) -> Option<Place> {
+    round_trip.search_start().await.ok()
+}
+
+/// As [`PulsarRemote::scan`], of the entries after a place.
+pub async fn scan_from(
+    remote: &PulsarRemote,
+    topic: &str,
+    from: Place,
+) -> Result<Scan<Stored>, PulsarError> {
+    remote.scan_from(topic, from).await
 }
 
 /// False in the backups that 0.1.3 made of a broker whose stats lack the time.

@@ -6,8 +6,12 @@ use georepl_cursor::Place;
 
 use super::arrival::Arrival;
 use super::topic::Topic;
-use crate::pulsar::client::admin::{Quota, found, permitted};
+use crate::pulsar::client::admin::{AdminError, Quota, found, permitted};
+use crate::pulsar::client::ledgers::ORIGIN;
 use crate::pulsar::{PulsarError, PulsarRemote, PulsarSource};
+
+/// So many entries before a cut-over show the copies from producers that have moved first.
+const SEARCHED_HISTORY: u64 = 100;
 
 /// A partition that a cut-over has moved from the remote to the source.
 pub struct RoundTrip {
@@ -15,6 +19,8 @@ pub struct RoundTrip {
     remote: Topic,
     sender: String,
     has_anchor: bool,
+    /// The source's record of that cut-over.
+    arrival: Arrival,
 }
 
 impl RoundTrip {
@@ -32,15 +38,16 @@ impl RoundTrip {
             return Ok(None);
         }
         let Some(stats) = found(here.internal_stats().await)? else { return Ok(None) };
-        if !here.arrivals(&stats).await?.contains_key(remote_name) {
+        let Some(arrival) = here.arrivals(&stats).await?.remove(remote_name) else {
             return Ok(None);
-        }
+        };
         let has_anchor = stats.cursors.contains_key(&source.anchor_name(remote_name));
         Ok(Some(Self {
             source: here,
             remote: there,
             sender: source.name().to_string(),
             has_anchor,
+            arrival,
         }))
     }
 
@@ -59,6 +66,22 @@ impl RoundTrip {
         let quotas = policies.quotas().await?.if_set().unwrap_or_default();
         Ok(Quota::blocking_limit(quotas.by_size, stats.quota_bytes).is_some()
             || Quota::blocking_limit(quotas.by_age, stats.quota_seconds).is_some())
+    }
+
+    /// Where the remote's copies of the source's messages are looked for. Unless the applications have
+    /// moved in this direction before, the remote's history is its own.
+    pub(crate) async fn search_start(&self) -> Result<Place, AdminError> {
+        let stats = self.remote.internal_stats().await?;
+        if self.remote.arrivals(&stats).await?.contains_key(&self.sender)
+            || !self.arrival.is_from(&self.remote.name, self.remote.created_ms().await?)
+        {
+            return Ok(ORIGIN);
+        }
+        let history = stats.ledgers.count(ORIGIN, self.arrival.end.place());
+        Ok(match history.saturating_sub(SEARCHED_HISTORY) {
+            0 => ORIGIN,
+            skipped => stats.ledgers.advance(ORIGIN, skipped),
+        })
     }
 
     /// Where the source's topic ended at an earlier cut-over in this direction.

@@ -1,7 +1,5 @@
 //! Brings the receipts of a topic's sessions to its subscription sync.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use georepl_cursor::Position;
@@ -10,14 +8,11 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::copies::CopyIndex;
-use crate::pulsar::client::cluster::Cluster;
-use crate::session::Source;
 
 /// The sync reads an entry whose receipt takes longer.
 const RECEIPT_TIMEOUT: Duration = Duration::from_secs(2);
 
-type Listeners = Mutex<HashMap<Source, Weak<Receipts>>>;
-
+/// Register it before the first session opens.
 #[derive(Default)]
 pub(crate) struct Receipts {
     pub(crate) index: Mutex<CopyIndex>,
@@ -39,18 +34,6 @@ pub(crate) struct StoredCopy {
 }
 
 impl Receipts {
-    /// Collects those of the sessions that open from now on.
-    pub(crate) fn listen(remote: &Cluster, source: Source) -> Arc<Self> {
-        let receipts = Arc::default();
-        remote.config.cache::<Listeners>().lock().insert(source, Arc::downgrade(&receipts));
-        receipts
-    }
-
-    /// `None` if no sync listens.
-    pub(crate) fn of(remote: &Cluster, source: &Source) -> Option<Arc<Self>> {
-        remote.config.cache::<Listeners>().lock().get(source)?.upgrade()
-    }
-
     pub(crate) fn record(&self, copies: &[StoredCopy], has_unanswered: bool) {
         let mut index = self.index.lock();
         for copy in copies {

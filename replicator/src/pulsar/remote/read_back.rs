@@ -3,11 +3,12 @@
 //! Whatever is not found is sent again. So a search that is cut short or not allowed, or whose entries the remote has deleted,
 //! costs repeats and loses nothing.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use georepl_cursor::Position;
+use georepl_cursor::{Place, Position};
 use georepl_storage::Backoff;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -18,6 +19,8 @@ use crate::producer::SessionEvents;
 use crate::pulsar::client::cluster::Cluster;
 use crate::pulsar::client::connection::Connection;
 use crate::pulsar::client::error::{PulsarError, Remedy};
+use crate::pulsar::client::ledgers::{id_before, place_after};
+use crate::pulsar::index::landmark::Landmark;
 use crate::pulsar::read::reader::{DELAYED, Reader};
 use crate::pulsar::read::subscription::Subscriber;
 use crate::pulsar::wire::MessageId;
@@ -33,11 +36,13 @@ pub(super) async fn run(
     connection: &Arc<Connection>,
     source: &Source,
     search: Search,
+    landmark: Option<Landmark>,
     events: &SessionEvents,
 ) -> Result<Found, PulsarError> {
     let _turn = behind_topics(events, cluster.read_backs.acquire()).await;
     let waiting = |why: &str| events.not_writable(format!("{READ_BACK} is waiting because {why}"));
     let mut look = Look::new(cluster, connection, source).await?;
+    look.landmark = landmark;
     let patience = cluster.config.read_back_timeout;
     let why = match timeout(patience, look.search(search, patience / 2, waiting)).await {
         Ok(Ok(())) if look.entries < ENTRIES_MAX => match look.blind_spot {
@@ -86,6 +91,9 @@ struct Look<'a> {
     entries: usize,
     /// Why the broker may have stored entries that it does not deliver.
     blind_spot: Option<&'static str>,
+    /// No entry in doubt is stored before it.
+    landmark: Option<Landmark>,
+    has_read_landmark: bool,
 }
 
 impl<'a> Look<'a> {
@@ -95,7 +103,15 @@ impl<'a> Look<'a> {
         source: &'a Source,
     ) -> Result<Self, PulsarError> {
         let subscriber = Subscriber::new(cluster, connection, &source.topic).await?;
-        Ok(Self { subscriber, source, found: Found::default(), entries: 0, blind_spot: None })
+        Ok(Self {
+            subscriber,
+            source,
+            found: Found::default(),
+            entries: 0,
+            blind_spot: None,
+            landmark: None,
+            has_read_landmark: false,
+        })
     }
 
     async fn search(
@@ -126,8 +142,11 @@ impl<'a> Look<'a> {
                 return Ok(());
             }
         }
+        self.has_read_landmark = false;
         self.backwards(end, confirmed).await?;
-        if confirmed.is_some_and(|last| self.found.copies.values().all(|(at, _)| *at > last)) {
+        if !self.has_read_landmark
+            && confirmed.is_some_and(|last| self.found.copies.values().all(|(at, _)| *at > last))
+        {
             self.blind_spot.get_or_insert(DELETED);
         }
         Ok(())
@@ -186,12 +205,17 @@ impl<'a> Look<'a> {
         confirmed: Option<Position>,
     ) -> Result<(), PulsarError> {
         let mut through = end;
-        for after in starts(end) {
+        let landmark = self.landmark.map(|it| id_before(Place::before(it.original)));
+        let starts = BTreeSet::from_iter(starts(end).chain(landmark.filter(|it| *it < end)));
+        for after in starts.into_iter().rev() {
             self.read(after, through).await?;
             let mut copies = self.found.copies.range(after..).map(|(_, (at, _))| Some(*at));
             // A repaired entry lies behind its successors, so to have met the confirmed one is not enough.
             let begins_before = copies.next().is_some_and(|oldest| oldest < confirmed);
-            if self.entries >= ENTRIES_MAX || begins_before && copies.any(|at| at == confirmed) {
+            if self.entries >= ENTRIES_MAX
+                || self.has_read_landmark
+                || begins_before && copies.any(|at| at == confirmed)
+            {
                 break;
             }
             through = after;
@@ -210,6 +234,8 @@ impl<'a> Look<'a> {
             let entries = reader.read().await?;
             let is_through = entries.last().is_none_or(|(id, _)| *id >= through);
             self.entries += entries.len();
+            self.has_read_landmark |=
+                entries.iter().any(|(id, entry)| self.is_landmark(*id, entry));
             let copy = |(id, entry)| Some((id, copy_from(&self.source.cluster, entry)?));
             self.found.copies.extend(entries.into_iter().filter_map(copy));
             if is_through {
@@ -219,6 +245,11 @@ impl<'a> Look<'a> {
         let first = reader.first();
         reader.close().await?;
         Ok(first)
+    }
+
+    fn is_landmark(&self, id: MessageId, entry: &Bytes) -> bool {
+        let known = self.landmark.zip(place_after(id).entry_before());
+        known.is_some_and(|(landmark, at)| landmark.is_original(at, entry))
     }
 }
 

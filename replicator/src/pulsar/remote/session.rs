@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use georepl_cursor::Position;
 use georepl_storage::Mailbox;
+use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, watch};
 use tokio::time::{Instant, sleep};
 
@@ -23,7 +24,9 @@ use crate::producer::{OpenedSession, Prepared, RemoteSession, SessionEvents};
 use crate::pulsar::client::cluster::Cluster;
 use crate::pulsar::client::connection::Seat;
 use crate::pulsar::client::error::PulsarError;
+use crate::pulsar::index::landmark::Landmark;
 use crate::pulsar::index::receipts::Receipts;
+use crate::pulsar::index::registry::registered;
 use crate::pulsar::wire::{self, PADDING_BYTES, Packets};
 use crate::schema::warn_of_deleted;
 use crate::session::Outgoing;
@@ -59,7 +62,7 @@ pub(super) struct Session {
 
 /// What has to be done before the next entry can be sent.
 enum Errand {
-    ReadBack(Search),
+    ReadBack(Search, Option<Landmark>),
     Become(Identity),
     RegisterSchema(Position, Bytes),
     HoldBack(Position, String),
@@ -101,7 +104,7 @@ impl Session {
         let (regular, schemas) = made?;
         let unverified = lane.check_name(&cluster, &producers.connection, remote, &events).await?;
         let mut session = Self {
-            receipts: Receipts::of(&cluster, &lane.opening.source),
+            receipts: registered(&cluster, &lane.opening.source),
             lookups: Lookups::new(cluster.config.schemas.as_deref()),
             cluster,
             lane,
@@ -150,7 +153,8 @@ impl Session {
         let (mut news, mut batches) = (Vec::new(), Vec::new());
         let mut tick = pin!(sleep(INTERVAL));
         while !self.lane.machine.has_failed() {
-            let errand = self.lane.machine.follow_up().map(Errand::ReadBack).or_else(|| {
+            let follow_up = self.lane.machine.follow_up();
+            let errand = follow_up.map(|search| Errand::ReadBack(search, None)).or_else(|| {
                 let errand = self.stage();
                 self.report();
                 errand
@@ -229,12 +233,20 @@ impl Session {
                 }
                 Verdict::Answered => {}
                 Verdict::Wait => break,
-                Verdict::ReadBack(search) => return Some(Errand::ReadBack(search)),
+                Verdict::ReadBack(search) => {
+                    return Some(Errand::ReadBack(search, self.landmark_before(entry.position)));
+                }
                 Verdict::Become(identity) => return Some(Errand::Become(identity)),
             }
             self.waiting.pop_front();
         }
         None
+    }
+
+    fn landmark_before(&self, entry: Position) -> Option<Landmark> {
+        let latest =
+            registered::<Mutex<Option<Landmark>>>(&self.cluster, &self.lane.opening.source)?;
+        latest.lock().filter(|it| it.echo < entry)
     }
 
     /// An entry as the machine sees it, the head of its frame if this remote needs another one, and its command.
@@ -305,10 +317,16 @@ impl Session {
     async fn carry_out(&mut self, errand: Errand) -> Result<(), PulsarError> {
         let Lane { machine, opening, needs_name, .. } = &mut *self.lane;
         match errand {
-            Errand::ReadBack(search) => {
+            Errand::ReadBack(search, landmark) => {
                 let (connection, source) = (&self.producers.connection, &opening.source);
-                let mut look =
-                    pin!(read_back::run(&self.cluster, connection, source, search, &self.events));
+                let mut look = pin!(read_back::run(
+                    &self.cluster,
+                    connection,
+                    source,
+                    search,
+                    landmark,
+                    &self.events
+                ));
                 let found = match tokio::time::timeout(UNSAID_MAX, &mut look).await {
                     Ok(found) => found,
                     Err(_) => {

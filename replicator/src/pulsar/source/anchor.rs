@@ -47,6 +47,7 @@ pub enum Begin {
 pub(super) struct Anchor {
     pub(super) source: Arc<PulsarSource>,
     pub(super) topic: Arc<str>,
+    pub(super) remote: Arc<str>,
     pub(super) name: String,
     pub(super) seat: Seat,
     /// Also gets the reader's entries.
@@ -97,7 +98,8 @@ impl Anchor {
             }
             match subscribed {
                 Ok(seat) => {
-                    return Ok((Self { source, topic: topic.into(), name, seat, mailbox }, erased));
+                    let (topic, remote) = (topic.into(), remote.into());
+                    return Ok((Self { source, topic, remote, name, seat, mailbox }, erased));
                 }
                 Err(CursorError::Standby(_)) if evict => {
                     let cursor = source.internals(topic).await?.cursor(&name)?;

@@ -26,6 +26,7 @@ use crate::pulsar::client::admin::InternalStats;
 use crate::pulsar::client::connection::Heard;
 use crate::pulsar::client::ledgers::ORIGIN;
 use crate::pulsar::index::echoes::EchoIndex;
+use crate::pulsar::index::landmark::Landmark;
 use crate::source::{Fetched, LogSource, ProgressUpdate, SourceError};
 
 /// One remote's position in one topic or partition. See [`PulsarSource::open`].
@@ -126,6 +127,10 @@ impl PulsarCursor {
         self.shared.surveys.subscribe()
     }
 
+    pub(crate) fn landmark(&self) -> &Arc<parking_lot::Mutex<Option<Landmark>>> {
+        &self.shared.landmark
+    }
+
     /// It keeps ageing after the cursor is closed.
     pub(crate) fn contact(&self) -> Contact {
         self.shared.contact.clone()
@@ -175,14 +180,11 @@ impl PulsarCursor {
         self.change(set, |session| session.store().boxed()).await
     }
 
-    /// Records the copies of this remote's own messages from now on. `None` if the cursor is closed.
-    pub(crate) async fn record_echoes(
-        &self,
-        remote: Arc<str>,
-    ) -> Option<Arc<parking_lot::Mutex<EchoIndex>>> {
+    /// Records the copies of the remote's own messages from now on. `None` if the cursor is closed.
+    pub(crate) async fn record_echoes(&self) -> Option<Arc<parking_lot::Mutex<EchoIndex>>> {
         let mut slot = self.session.lock().await;
         let session = slot.as_mut()?;
-        let index = session.echoes.insert(EchoRecorder::new(&session.anchor, remote)).index.clone();
+        let index = session.echoes.insert(EchoRecorder::new(&session.anchor)).index.clone();
         session.start_echoes();
         Some(index)
     }

@@ -22,7 +22,8 @@ pub(super) struct EchoRecorder {
 
 impl EchoRecorder {
     /// It continues the index of this process's earlier cursors.
-    pub(super) fn new(anchor: &Anchor, remote: Arc<str>) -> Self {
+    pub(super) fn new(anchor: &Anchor) -> Self {
+        let remote = anchor.remote.clone();
         let indexes = anchor.source.cluster.config.cache::<Indexes>();
         let index =
             indexes.lock().entry([anchor.topic.clone(), remote.clone()]).or_default().clone();

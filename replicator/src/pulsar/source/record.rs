@@ -12,6 +12,7 @@ use georepl_storage::{EntryId, LedgerId};
 use serde::{Deserialize, Serialize};
 
 use super::machine::{Gap, GapKind, Machine};
+use crate::pulsar::index::landmark::Landmark;
 
 /// The subscription property that holds the record.
 pub(crate) const PROPERTY: &str = "georepl";
@@ -39,6 +40,7 @@ pub(super) struct Record {
     pub(super) gap: Option<Gap>,
     /// The remote was not asked yet whether it has copies from an earlier anchor.
     pub(super) is_new: bool,
+    pub(super) landmark: Option<Landmark>,
     pub(super) progress: Progress,
     pub(super) notes: BTreeMap<String, String>,
 }
@@ -49,6 +51,7 @@ pub(super) struct Stamp {
     pub(super) place: Place,
     pub(super) caught_up_ms: u64,
     pub(super) published: Option<Published>,
+    pub(super) landmark: Option<Landmark>,
 }
 
 /// A ledger and a number: the entries before a place, or the ID of an entry.
@@ -69,6 +72,8 @@ struct Stored {
     ttl_s: Option<u64>,
     gap: Option<(GapKind, Pair, Pair)>,
     new: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    echo: Option<(Pair, Pair, u32)>,
     progress: BTreeMap<String, i64>,
     notes: BTreeMap<String, String>,
 }
@@ -104,6 +109,7 @@ impl Record {
             ttl: None,
             gap: None,
             is_new: true,
+            landmark: None,
             progress: Progress::default(),
             notes: BTreeMap::new(),
         }
@@ -127,6 +133,11 @@ impl Record {
             ttl: it.ttl_s.map(Duration::from_secs),
             gap: it.gap.map(|(kind, from, to)| Gap { kind, from: place(from), to: place(to) }),
             is_new: it.new,
+            landmark: it.echo.map(|(echo, original, checksum)| Landmark {
+                echo: position(echo),
+                original: position(original),
+                checksum,
+            }),
             progress: Progress::from_properties(it.progress).map_err(|error| error.to_string())?,
             notes: it.notes,
         })
@@ -146,6 +157,9 @@ impl Record {
             ttl_s: self.ttl.map(|ttl| ttl.as_secs()),
             gap: self.gap.map(|gap| (gap.kind, pair(gap.from), pair(gap.to))),
             new: self.is_new,
+            echo: self.landmark.map(|it| {
+                (pair(Place::before(it.echo)), pair(Place::before(it.original)), it.checksum)
+            }),
             progress: self.progress.to_properties(),
             notes: self.notes.clone(),
         };
@@ -153,8 +167,8 @@ impl Record {
     }
 
     pub(super) fn stamp(&self) -> Stamp {
-        let Self { epoch, place, caught_up_ms, .. } = *self;
-        Stamp { epoch, place, caught_up_ms, published: self.progress.last_published }
+        let Self { epoch, place, caught_up_ms, landmark, .. } = *self;
+        Stamp { epoch, place, caught_up_ms, published: self.progress.last_published, landmark }
     }
 
     /// Takes over what the stamp adds. Returns whether it belongs to this record.
@@ -163,6 +177,7 @@ impl Record {
             self.place = self.place.max(stamp.place);
             self.caught_up_ms = self.caught_up_ms.max(stamp.caught_up_ms);
             self.progress.last_published = self.progress.last_published.max(stamp.published);
+            self.landmark = self.landmark.max(stamp.landmark);
         }
         stamp.epoch == self.epoch
     }
@@ -200,6 +215,14 @@ const STAMP_KEYS: [&str; 7] = [
     "georepl.published.entry",
 ];
 
+const LANDMARK_KEYS: [&str; 5] = [
+    "georepl.echo.ledger",
+    "georepl.echo.entry",
+    "georepl.echo.original-ledger",
+    "georepl.echo.original-entry",
+    "georepl.echo.checksum",
+];
+
 impl Stamp {
     pub(super) fn properties(&self) -> Vec<(&'static str, u64)> {
         let own = [self.epoch, self.place.ledger.get(), self.place.entries, self.caught_up_ms];
@@ -207,20 +230,35 @@ impl Stamp {
             self.published.into_iter().flat_map(|Published { incarnation, position }| {
                 [incarnation, position.ledger.get(), position.entry.get()]
             });
-        STAMP_KEYS.into_iter().zip(own.into_iter().chain(published)).collect()
+        let landmark =
+            self.landmark.into_iter().flat_map(|Landmark { echo, original, checksum }| {
+                let [echo, original] = [echo, original].map(|it| pair(Place::before(it)));
+                [echo.0, echo.1, original.0, original.1, checksum.into()]
+            });
+        let properties = STAMP_KEYS.into_iter().zip(own.into_iter().chain(published));
+        properties.chain(LANDMARK_KEYS.into_iter().zip(landmark)).collect()
     }
 
     pub(super) fn read(property: impl Fn(&str) -> Option<u64>) -> Option<Self> {
         let [epoch, ledger, entries, caught_up_ms, incarnation, published @ ..] =
-            STAMP_KEYS.map(property);
+            STAMP_KEYS.map(&property);
         let published = incarnation.zip(published[0].zip(published[1]).map(position));
         Some(Self {
             epoch: epoch?,
             place: place((ledger?, entries?)),
             caught_up_ms: caught_up_ms?,
             published: published.map(|(incarnation, position)| Published { incarnation, position }),
+            landmark: read_landmark(LANDMARK_KEYS.map(property)),
         })
     }
+}
+
+fn read_landmark([ledger, entry, original @ .., checksum]: [Option<u64>; 5]) -> Option<Landmark> {
+    Some(Landmark {
+        echo: position((ledger?, entry?)),
+        original: position((original[0]?, original[1]?)),
+        checksum: checksum?.try_into().ok()?,
+    })
 }
 
 #[cfg(test)]
@@ -240,6 +278,15 @@ mod tests {
     }
 
     #[test]
+    fn stored_landmark_is_read_and_written_unchanged() {
+        let stored = STORED.replace(r#""progress""#, r#""echo":[[3,4],[8,1],77],"progress""#);
+        let record = Record::decode(&stored).unwrap();
+        let landmark =
+            Landmark { echo: position((3, 4)), original: position((8, 1)), checksum: 77 };
+        assert_eq!((record.landmark, record.encode()), (Some(landmark), stored));
+    }
+
+    #[test]
     fn records_of_releases_are_read_whole() {
         let fixtures = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/fixtures/released");
         for (release, entries, notes) in [("0.1.1", 5, 2), ("0.1.2", 6, 21), ("0.1.3", 6, 21)] {
@@ -255,14 +302,18 @@ mod tests {
     fn stamp_only_advances_the_record_of_its_epoch() {
         let record = Record::decode(STORED).unwrap();
         let published = Some(Published { incarnation: 2, position: position((3, 7)) });
+        let landmark =
+            Some(Landmark { echo: position((3, 6)), original: position((8, 1)), checksum: 77 });
         for (epoch, entries, expected) in [(7, 8, 8), (7, 1, 5), (6, 8, 5)] {
-            let stamp = Stamp { epoch, place: place((3, entries)), caught_up_ms: 12, published };
+            let stamp =
+                Stamp { epoch, place: place((3, entries)), caught_up_ms: 12, published, landmark };
             let properties = BTreeMap::from_iter(stamp.properties());
             assert_eq!(Stamp::read(|key| properties.get(key).copied()), Some(stamp));
             let mut record = record.clone();
             assert_eq!(record.advance(stamp), epoch == 7);
             assert_eq!(record.place, place((3, expected)));
             assert_eq!(record.progress.last_published.is_some(), epoch == 7);
+            assert_eq!(record.landmark.is_some(), epoch == 7);
         }
     }
 }

@@ -29,6 +29,7 @@ use crate::pulsar::client::admin::InternalStats;
 use crate::pulsar::client::connection::{Heard, Seat};
 use crate::pulsar::client::error::one_line;
 use crate::pulsar::client::ledgers::{Ledgers, ORIGIN, id_before, place_after};
+use crate::pulsar::index::landmark::{Landmark, LandmarkFinder};
 use crate::pulsar::read::reader::without_broker_metadata;
 use crate::pulsar::read::subscription::{READER, Subscriber};
 use crate::pulsar::wire::MessageId;
@@ -50,6 +51,8 @@ pub(super) struct Shared {
     pub(super) wake: Notify,
     pub(super) status: watch::Sender<Status>,
     pub(super) contact: Contact,
+    /// The record's, for the sessions at the remote.
+    pub(super) landmark: Arc<Mutex<Option<Landmark>>>,
     /// The responses of the periodic surveys, or `None` after a failed one.
     pub(super) surveys: broadcast::Sender<Option<Arc<InternalStats>>>,
 }
@@ -102,6 +105,7 @@ pub(super) struct Session {
     /// The entry that has not arrived, and at how many periodic surveys it was missing.
     overdue: Option<(Position, u32)>,
     pub(super) echoes: Option<EchoRecorder>,
+    landmarks: LandmarkFinder,
     pace: Pace,
     next_survey: Instant,
     next_ack: Instant,
@@ -163,6 +167,7 @@ impl Session {
                 wake: Notify::new(),
                 status,
                 contact: Contact::new(),
+                landmark: Arc::new(Mutex::new(record.landmark)),
                 surveys: broadcast::Sender::new(1),
             }),
             machine: record.machine(),
@@ -180,6 +185,7 @@ impl Session {
             must_forward_to: None,
             overdue: None,
             echoes: None,
+            landmarks: LandmarkFinder::default(),
             pace: Pace::default(),
             next_ack: Instant::now(),
         };
@@ -539,6 +545,7 @@ impl Session {
         self.history_left = self.history_left.saturating_sub(entries.len() as u64);
         let place = self.machine.place();
         self.echoes.iter().for_each(|echoes| echoes.record(entries, place));
+        self.note_landmark(entries);
         let mut queue = self.shared.queue.lock();
         if queue.extend(entries, place) {
             if !self.record.is_blocked() {
@@ -555,6 +562,14 @@ impl Session {
         self.close_reader();
         self.machine.restart(place, next, self.record.history_end);
         false
+    }
+
+    fn note_landmark(&mut self, entries: &[(Position, Bytes)]) {
+        let acknowledged = self.shared.queue.lock().place();
+        if let Some(found) = self.landmarks.find(entries, acknowledged, &self.anchor.remote) {
+            self.record.landmark = Some(found);
+            *self.shared.landmark.lock() = Some(found);
+        }
     }
 
     async fn answer(&mut self, question: Question) -> Result<(), CursorError> {

@@ -1,4 +1,4 @@
-//! A sync learns from the replicator where the messages are.
+//! A replication does not read again what its replicator has seen.
 
 use super::super::SHARED;
 use super::Route;
@@ -17,4 +17,42 @@ fn sync_reads_no_backlog_at_the_remote_also_after_a_restart() {
     let stats = SHARED.java(format!("admin east stats {topic}"));
     assert!((1..500).contains(&stats["msgOutCounter"].as_u64().unwrap()), "{stats}");
     assert_eq!(route.backlog_in_east(&topic, "app"), Vec::from_iter(300..3_000));
+}
+
+#[test]
+fn replication_back_reads_only_the_end_of_the_old_clusters_history() {
+    const HISTORY: u64 = 2_000;
+    let mut route = Route::new(&SHARED);
+    route.admin(format!("retain {}", route.namespace));
+    let [busy, idle] = ["busy", "idle"].map(|name| route.topic(name));
+    for topic in [&busy, &idle] {
+        route.produce(topic, 0..HISTORY);
+    }
+    route.sync("");
+    route.cutover("", 0);
+    for topic in [&busy, &idle] {
+        route.admin(format!("unload {topic}"));
+    }
+
+    // The next process has only the anchor's record to find this copy, whose receipt is lost.
+    let proxy = SHARED.java("proxy open west");
+    let options = route.west.split_once('?').unwrap().1;
+    let proxied = format!("{}?{options}", proxy["broker"].as_str().unwrap());
+    let direct = std::mem::replace(&mut route.west, proxied);
+    SHARED.java(format!("proxy {} swallow 1000", proxy["id"]));
+    SHARED.java(format!("produce east {busy} --from {HISTORY}"));
+    let mut first = route.shell.spawn(&route.back("replicate --follow"));
+    first.until(|| route.admin(format!("stats {busy}"))["msgInCounter"] == 1);
+    first.signal("KILL");
+    route.west = direct;
+    route.shell.run(&route.back("replicate"), 0);
+
+    // This process reads no copy of west's messages.
+    SHARED.java(format!("produce east {idle} --from {HISTORY}"));
+    route.shell.run(&route.back("replicate"), 0);
+    for topic in [&busy, &idle] {
+        let read = route.admin(format!("stats {topic}"))["msgOutCounter"].as_u64().unwrap();
+        assert!((1..HISTORY / 2).contains(&read), "{topic}: {read}");
+        assert_eq!(SHARED.numbers("west", topic), Vec::from_iter(0..=HISTORY));
+    }
 }

@@ -1,10 +1,13 @@
 //! Connects a sync to the replicator that runs beside it.
 
+use std::sync::Arc;
+
 use super::super::indexes::Indexes;
 use super::SubscriptionSync;
 use crate::pulsar::PulsarCursor;
 use crate::pulsar::index::checkpoint::Checkpoint;
 use crate::pulsar::index::receipts::Receipts;
+use crate::pulsar::index::registry::register;
 use crate::session::Source;
 
 /// Makes a two-way sync read only the entries that the cursor's replicator has not seen. Call it before
@@ -14,10 +17,10 @@ pub async fn follow_replicator(
     cursor: &PulsarCursor,
     checkpoint: Option<Checkpoint>,
 ) {
-    let Some((_, remote_name)) = &sync.echoes else { return };
-    let Some(echoes) = cursor.record_echoes(remote_name.clone()).await else { return };
+    let Some(echoes) = cursor.record_echoes().await else { return };
     let source = Source { cluster: sync.sender.clone(), topic: sync.remote.name.as_str().into() };
-    let receipts = Receipts::listen(&sync.remote.cluster, source);
+    let receipts = Arc::default();
+    register::<Receipts>(&sync.remote.cluster, source, &receipts);
     sync.indexes = Some(Indexes { receipts, echoes, checkpoint, is_restored: false });
 }
 

@@ -11,7 +11,9 @@ use std::convert::Infallible;
 use async_trait::async_trait;
 use georepl_cursor::{Place, StartAt};
 use georepl_replicator::Source;
-use georepl_replicator::pulsar::__private::{Records, checkpoint_of, follow_replicator};
+use georepl_replicator::pulsar::__private::{
+    Records, bound_read_backs, checkpoint_of, follow_replicator,
+};
 use georepl_replicator::pulsar::failover::{Compaction, Positions, SubscriptionSync};
 use georepl_replicator::pulsar::source::Omissions;
 use georepl_replicator::pulsar::{PulsarCursor, PulsarRemote, PulsarSource, partition_of};
@@ -101,6 +103,7 @@ impl PulsarTransfer for Migration<'_> {
             self.skip_copied(cursor).await?;
             Notes::update(cursor, |notes| notes.must_resume = false).await?;
         }
+        bound_read_backs(client, self.sender(), cursor);
         let omissions = match job.options.forward {
             true => Omissions::Earlier,
             false => Omissions::Forwardable(job.remote.name.clone()),
@@ -144,6 +147,11 @@ impl Migration<'_> {
         Pair { source: self.source, client: self.client, link: self.job.link(), there }
     }
 
+    /// As the remote's sessions know it.
+    fn sender(&self) -> Source {
+        Source { cluster: self.source.name().clone(), topic: self.job.remote_topic().into() }
+    }
+
     fn sync(&self) -> SubscriptionSync {
         let (topic, remote) = self.job.link();
         SubscriptionSync::new(self.client, &self.job.remote_topic(), self.source.name()).two_way(
@@ -162,8 +170,7 @@ impl Migration<'_> {
         if !matches!(copies, Copies::Direct | Copies::Unknown(Unsearched::TooLarge)) {
             return Ok(());
         }
-        let sender = Source { cluster: self.source.name().clone(), topic: there.into() };
-        let Some(last) = self.client.last_copy(&sender).await? else { return Ok(()) };
+        let Some(last) = self.client.last_copy(&self.sender()).await? else { return Ok(()) };
         let original = Original { position: last.source, digest: last.digest };
         if cursor.place() < Place::before(last.source)
             && original.read(self.source, topic).await?.is_some()

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use georepl_cursor::Place;
 use georepl_replicator::message::Frame;
+use georepl_replicator::pulsar::__private::search_start;
 use georepl_replicator::pulsar::failover::RoundTrip;
 use georepl_replicator::pulsar::source::TopicState;
 use georepl_replicator::pulsar::{PulsarRemote, PulsarSource};
@@ -23,7 +24,7 @@ use crate::manager::pulsar::transfer::parts::merges::{DELETE, Original, refuse_m
 use crate::manager::pulsar::transfer::parts::repeats::{
     Digests, Reading, describe_unsearched, overlaps,
 };
-use crate::source::pulsar::{Anchor, Obstacle, describe_gap};
+use crate::source::pulsar::{Anchor, ORIGIN, Obstacle, describe_gap};
 use crate::source::{Link, RunOptions, select};
 
 /// How long the start of a remote topic is searched for earlier copies.
@@ -176,7 +177,11 @@ impl Pair<'_> {
     /// Searches the remote's topic for copies from the source.
     pub(super) async fn search(&self) -> Result<Survey, Error> {
         self.client.log_in().await?;
-        match Reading::open(self.client, self.there).await? {
+        let start = match self.round_trip().await? {
+            Some(round_trip) => Box::pin(search_start(&round_trip)).await,
+            None => None,
+        };
+        match Reading::open_at(self.client, self.there, start.unwrap_or(ORIGIN)).await? {
             Reading::Open(scan) => search(scan, self.source.name()).await,
             Reading::NoTopic => Ok(Copies::None.into()),
             Reading::Refused => Ok(Copies::Unknown(Unsearched::Refused).into()),

@@ -4,12 +4,14 @@
 
 use futures::TryStreamExt;
 use futures::stream::BoxStream;
-use georepl_cursor::Position;
+use georepl_cursor::{Place, Position};
+use georepl_replicator::pulsar::__private::scan_from;
 use georepl_replicator::pulsar::{PulsarError, PulsarRemote, Remedy, ServerError};
 use georepl_replicator::verify::{ContentIndex, Digest, Scan, Search, Stored, Unsearched};
 
 use crate::error::Error;
 use crate::manager::job::Job;
+use crate::source::pulsar::ORIGIN;
 
 /// The first messages of each side that are looked for in the whole other side. Two topics with
 /// the same order overlap at the start of one of them.
@@ -29,8 +31,17 @@ pub(crate) enum Reading {
 impl Reading {
     /// It does not create the topic.
     pub(crate) async fn open(client: &PulsarRemote, topic: &str) -> Result<Self, Error> {
+        Self::open_at(client, topic, ORIGIN).await
+    }
+
+    /// The same, for the entries after a place.
+    pub(crate) async fn open_at(
+        client: &PulsarRemote,
+        topic: &str,
+        from: Place,
+    ) -> Result<Self, Error> {
         match client.has_topic(topic).await {
-            Ok(true) => Self::of(Box::pin(client.scan(topic)).await),
+            Ok(true) => Self::of(Box::pin(scan_from(client, topic, from)).await),
             Ok(false) => Ok(Self::NoTopic),
             Err(error) => Self::of(Err(error)),
         }
