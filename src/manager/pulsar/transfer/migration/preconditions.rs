@@ -177,9 +177,10 @@ impl Pair<'_> {
     /// Searches the remote's topic for copies from the source.
     pub(super) async fn search(&self) -> Result<Survey, Error> {
         self.client.log_in().await?;
-        let start = match self.round_trip().await? {
-            Some(round_trip) => Box::pin(search_start(&round_trip)).await,
-            None => None,
+        let start = match self.round_trip().await {
+            Ok(Some(round_trip)) => Box::pin(search_start(&round_trip)).await,
+            // The search then starts at the first entry.
+            Ok(None) | Err(_) => None,
         };
         match Reading::open_at(self.client, self.there, start.unwrap_or(ORIGIN)).await? {
             Reading::Open(scan) => search(scan, self.source.name()).await,
