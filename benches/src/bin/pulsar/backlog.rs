@@ -19,6 +19,8 @@ const DRAIN_TIME: Duration = Duration::from_secs(10);
 /// The default backlog outlasts a drain on two cores. An entry costs about as much as 2 KiB of payload.
 const BACKLOG_BYTES: u64 = 2_500 << 20;
 const ENTRY_COST_BYTES: u64 = 2 << 10;
+/// Each poll costs the broker as much as a hundred entries.
+const COPY_POLL: Duration = Duration::from_millis(150);
 const MESSAGES_PER_TOPIC: u64 = 100;
 const TOPICS_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -28,6 +30,9 @@ pub(crate) struct Arguments {
     /// With --georepl: the entries of the backlog [default: up to 2.5 GiB]
     #[arg(long)]
     entries: Option<u64>,
+    /// With --entries: time whole commands from their start, and not the sustained rate
+    #[arg(long, requires = "entries")]
+    whole: bool,
     /// With --georepl: the bytes of each message
     #[arg(long, default_value_t = 1 << 10)]
     pub(crate) bytes: usize,
@@ -81,6 +86,9 @@ impl Arguments {
 
         // The JVMs compile the code of each replicator first.
         let compared = [Replicator::FromBookies, Replicator::ThroughBroker, Replicator::Pulsar];
+        if self.whole {
+            return backlog.measure_whole(&compared, links, report);
+        }
         for check in [Check::EveryMessage, Check::LastMessage] {
             take_turns(&compared, 1, |replicator| backlog.drain(replicator, Link::Near, check))?;
         }
@@ -177,6 +185,66 @@ impl<'a> Backlog<'a> {
         self.reset(replicator)?;
         let total = Sample { wall, cpu: cpu.west + cpu.georepl, entries: last - first };
         Ok(Drain { total, own: cpu.georepl, neighbour_p99_ns })
+    }
+
+    /// The last of the `replicators` is Pulsar's.
+    fn measure_whole(
+        &self,
+        replicators: &[Replicator<'_>],
+        links: &[Link],
+        report: &mut Report,
+    ) -> Result<(), Failed> {
+        take_turns(replicators, 1, |it| self.copy_whole(it, Link::Near, Check::EveryMessage))?;
+        for &link in links {
+            let times = take_turns(replicators, report.rounds, |replicator| {
+                self.copy_whole(replicator, link, Check::LastMessage)
+            })?;
+            for (replicator, rounds) in replicators.iter().zip(&times) {
+                let what = format!("{} entries, {link}, {replicator}", count(self.case.entries));
+                let time = spread(rounds.iter().map(|it| it.as_nanos() as f64));
+                let pairs = rounds.iter().zip(&times[times.len() - 1]);
+                let ratio = spread(pairs.map(|(ours, pulsar)| pulsar.div_duration_f64(*ours)));
+                report.figures.extend([
+                    Figure { what: format!("{what}: time"), unit: Unit::Nanoseconds, value: time },
+                    Figure {
+                        what: format!("{what}: rate ÷ Pulsar"),
+                        unit: Unit::Ratio,
+                        value: ratio,
+                    },
+                ]);
+            }
+        }
+        Ok(())
+    }
+
+    /// From the start of `replicate` to its exit, or from the namespace's change to Pulsar's last copy.
+    fn copy_whole(
+        &self,
+        replicator: Replicator<'_>,
+        link: Link,
+        check: Check,
+    ) -> Result<Duration, Failed> {
+        let Self { testbed, topic, case, .. } = self;
+        testbed.clusters.java(format!("admin west unload {topic}"));
+        testbed.clusters.java(format!("admin west internals {topic}"));
+        let (start, mut running) = (Instant::now(), None);
+        if replicator == Replicator::Pulsar {
+            running = Some(testbed.start(replicator, link, topic)?);
+        } else {
+            run(&mut testbed.replicate(replicator, link, topic))?;
+        }
+        until("the last copy", || {
+            let is_copied = self.copies().is_ok_and(|copies| copies >= case.entries);
+            if !is_copied {
+                sleep(COPY_POLL);
+            }
+            is_copied.then_some(())
+        });
+        let time = start.elapsed();
+        running.into_iter().for_each(|it| it.stop(std::slice::from_ref(topic)));
+        self.check(check)?;
+        self.reset(replicator)?;
+        Ok(time)
     }
 
     fn copies(&self) -> Result<u64, Failed> {

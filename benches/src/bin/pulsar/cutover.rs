@@ -17,6 +17,11 @@ use super::{Case, Clusters};
 const PARTITIONS_PER_TOPIC: u64 = 10;
 /// Messages of 1 KiB.
 const BATCH: u64 = 10;
+/// Each topic's producer with --consumers. It makes batches of about four messages.
+const LOAD: &str = "--rate 100 --batch-ms 40 --size 1024";
+
+/// With --consumers, from "ready" on.
+const TIME_UNTIL_STOP: Duration = Duration::from_secs(10);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Backlog {
@@ -26,6 +31,9 @@ pub(crate) struct Backlog {
     /// Also measure with so many partly acknowledged batches in each partition
     #[arg(long, value_name = "BATCHES", requires = "backlog_mib")]
     partial: Option<u64>,
+    /// With --cutover: Java producers and consumers run until the stop, and the consumers stop first
+    #[arg(long, requires = "cutover", conflicts_with_all = ["partial", "failover"])]
+    consumers: bool,
     /// Measure failover instead
     #[arg(long, requires = "cutover", conflicts_with = "partial")]
     failover: bool,
@@ -36,6 +44,7 @@ struct Migration<'a> {
     clusters: Clusters,
     namespace: String,
     topics: Vec<String>,
+    has_consumers: bool,
 }
 
 pub(crate) fn measure(
@@ -44,7 +53,8 @@ pub(crate) fn measure(
     backlog: &Backlog,
     report: &mut Report,
 ) -> Result<(), Failed> {
-    let migration = Migration::new(binary, partitions.div_ceil(PARTITIONS_PER_TOPIC));
+    let migration =
+        Migration::new(binary, partitions.div_ceil(PARTITIONS_PER_TOPIC), backlog.consumers);
     migration.fill(backlog.backlog_mib);
     run(&mut [&mut migration.georepl("replicate --policies --subscriptions")], partitions)?;
     let _follower =
@@ -71,7 +81,7 @@ pub(crate) fn measure(
 }
 
 impl<'a> Migration<'a> {
-    fn new(binary: &'a Path, topics: u64) -> Self {
+    fn new(binary: &'a Path, topics: u64, has_consumers: bool) -> Self {
         let clusters = Clusters::up();
         let first = clusters.topic("west");
         clusters.java(format!("admin west delete {first}"));
@@ -82,6 +92,7 @@ impl<'a> Migration<'a> {
             binary,
             clusters,
             namespace,
+            has_consumers,
             topics: (0..topics).map(|it| format!("{first}{it}")).collect(),
         }
     }
@@ -203,9 +214,31 @@ impl<'a> Migration<'a> {
         Ok(())
     }
 
-    /// Each partition gets one more message after "ready".
+    fn start_applications(&self) {
+        if self.has_consumers {
+            self.for_each_topic("listen west TOPIC current");
+            self.for_each_topic(&format!("load west TOPIC {LOAD}"));
+        } else {
+            self.for_each_topic("connect west TOPIC");
+        }
+    }
+
+    /// Each partition gets at least one more message first.
+    fn stop_applications(&self) {
+        if self.has_consumers {
+            std::thread::sleep(TIME_UNTIL_STOP);
+            self.for_each_topic("leave west TOPIC current");
+            self.for_each_topic("finish west TOPIC");
+        } else {
+            self.for_each_topic(&format!(
+                "produce west TOPIC --size 1024 --count {PARTITIONS_PER_TOPIC}"
+            ));
+            self.for_each_topic("detach west TOPIC");
+        }
+    }
+
     fn round(&self) -> Result<[f64; 4], Failed> {
-        self.for_each_topic("connect west TOPIC");
+        self.start_applications();
         let (output, input) = std::io::pipe()?;
         let mut command = self.georepl("cutover --wait");
         command.stdout(input);
@@ -215,10 +248,7 @@ impl<'a> Migration<'a> {
         let mut lines = BufReader::new(output).lines().map_while(Result::ok);
         let mut said = Vec::from_iter(lines.next());
         let preparation = start.elapsed();
-        self.for_each_topic(&format!(
-            "produce west TOPIC --size 1024 --count {PARTITIONS_PER_TOPIC}"
-        ));
-        self.for_each_topic("detach west TOPIC");
+        self.stop_applications();
         let stopped = Instant::now();
         said.extend(lines);
         let downtime = stopped.elapsed();
@@ -227,6 +257,11 @@ impl<'a> Migration<'a> {
             .map_err(|_| "cutover's thread has panicked")?
             .map_err(|it| format!("{it}: {}", said.join("\n")))?;
         let limit = run(&mut [&mut self.curl()], 1)?.sample.wall;
+        if self.has_consumers {
+            // The next round's consumers use the source again.
+            run(&mut [&mut self.georepl("cutover --undo")], 1)?;
+            self.await_follower();
+        }
         Ok([
             preparation.as_nanos() as f64,
             downtime.as_nanos() as f64,

@@ -4,13 +4,13 @@ mod backlog;
 mod cutover;
 mod long_link;
 mod null_broker;
+mod server;
 mod steady;
 mod testbed;
 
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, BufReader, Write};
 use std::net::{Shutdown, TcpStream};
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant, UNIX_EPOCH};
@@ -32,6 +32,7 @@ use georepl_tests::rig::{Running, Servers};
 use parking_lot::Mutex;
 use serde_json::Value;
 
+use self::server::Server;
 use self::testbed::{Link, Testbed};
 
 /// Drains a backlog to a real broker, from a region in memory and from another Pulsar cluster, in turns.
@@ -73,7 +74,7 @@ struct Arguments {
     /// Print the report as JSON
     #[arg(long)]
     json: bool,
-    /// Be the null broker, or the long link to this URL, until standard input ends
+    /// Be the null broker, or the long link to this URL, until standard input ends. Each line there asks for its traffic.
     #[arg(long, hide = true)]
     serve: Option<String>,
 }
@@ -115,7 +116,10 @@ async fn main() -> Result<(), Failed> {
     if let Some(to) = serve {
         let url = if to == NULL { null_broker::start().await } else { long_link::start(to).await };
         println!("{}", url?);
-        io::stdin().read_to_end(&mut Vec::new())?;
+        for request in io::stdin().lines() {
+            request?;
+            println!("{:?}", long_link::carried());
+        }
         return Ok(());
     }
     let limits = machine_limits(&[])?;
@@ -125,20 +129,23 @@ async fn main() -> Result<(), Failed> {
         match cutover {
             Some(partitions) => cutover::measure(binary, partitions as u64, &backlog, &mut report)?,
             None if steady => {
-                steady::measure(&Testbed::up(binary)?, drain.bytes, &links, &mut report)?
+                for link in links {
+                    steady::measure(&mut Testbed::up(binary)?, drain.bytes, link, &mut report)?;
+                }
             }
             None => drain.measure(&Testbed::up(binary)?, &links, &mut report)?,
         }
         return Ok(report.print(json)?);
     }
-    let (_null, url) = start_server(NULL)?;
+    let null = Server::start(NULL)?;
+    let url = &null.url;
     for (bytes, entries) in NULL_CASES {
         let (frames, mut ours, mut raw) = (composed(&payloads(bytes)), Vec::new(), Vec::new());
         for round in 0..rounds {
             let drain =
-                async { Source::new(&url, lane_name(0)).await?.drain(&frames, entries).await };
+                async { Source::new(url, lane_name(0)).await?.drain(&frames, entries).await };
             let (own, bare) =
-                in_turns(round, Box::pin(drain), raw_drain(&url, &frames[0], entries)).await;
+                in_turns(round, Box::pin(drain), raw_drain(url, &frames[0], entries)).await;
             ours.push(own?);
             raw.push(bare?);
         }
@@ -150,15 +157,6 @@ async fn main() -> Result<(), Failed> {
         Clusters::up().measure(&mut report).await?;
     }
     Ok(report.print(json)?)
-}
-
-/// This program as a server, which ends when the child is dropped.
-fn start_server(to: &str) -> Result<(Child, String), Failed> {
-    let mut command = Command::new(std::env::current_exe()?);
-    let mut child =
-        command.args(["--serve", to]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-    let url = BufReader::new(child.stdout.take().ok_or("it is piped")?).lines().next();
-    Ok((child, url.ok_or("the server has ended")??))
 }
 
 /// What the bytes alone cost: a backlog of ready packets is checksummed once and written, and the answers are thrown away.
@@ -241,7 +239,8 @@ impl Clusters {
 
     async fn measure(&self, report: &mut Report) -> Result<(), Failed> {
         let near = self.servers.variable("EAST_BROKER");
-        let (_link, far) = start_server(&near)?;
+        let link = Server::start(&near)?;
+        let far = link.url.clone();
         self.java(format!("admin west cluster far {far} {}", self.servers.variable("EAST_ADMIN")));
         let progress = progress(2 * CASES.len() * report.rounds);
         // Until the JVMs have compiled what they run.

@@ -34,34 +34,54 @@ struct Round {
     own: Duration,
     p50_ns: u64,
     p99_ns: u64,
+    /// The bytes from east for each byte to east, if they cross the long link.
+    returned: Option<f64>,
 }
 
+/// Pulsar and georepl without subscriptions, and then with them.
+const REPLICATORS: [Replicator<'static>; 4] = [
+    Replicator::Pulsar,
+    Replicator::ThroughBroker,
+    Replicator::ReplicatedSubscriptions,
+    Replicator::WithSubscriptions,
+];
+
+/// It needs clusters that have not replicated yet.
 pub(crate) fn measure(
-    testbed: &Testbed<'_>,
+    testbed: &mut Testbed<'_>,
     bytes: usize,
-    links: &[Link],
+    link: Link,
     report: &mut Report,
 ) -> Result<(), Failed> {
+    if link == Link::Far {
+        testbed.separate_clusters()?;
+    }
     let mut traffic = Traffic { testbed, bytes, rate: UNLIMITED };
     // The JVMs compile the code of both replicators first.
-    let warm_up = [Replicator::WithSubscriptions, Replicator::Pulsar];
-    take_turns(&warm_up, 1, |replicator| traffic.round(replicator, Link::Near))?;
-    let top = traffic.round(Replicator::Pulsar, Link::Near)?.total;
-    report.rows.push(Row::new("Pulsar at its top rate".into(), &[top], &[], &[]));
+    take_turns(&REPLICATORS[2..], 1, |replicator| traffic.round(replicator, link))?;
+    let top = traffic.round(Replicator::Pulsar, link)?.total;
+    report.rows.push(Row::new(format!("{link}, Pulsar at its top rate"), &[top], &[], &[]));
     traffic.rate = (top.rate() / 2.0) as u64;
 
-    let replicators =
-        [Replicator::Pulsar, Replicator::ThroughBroker, Replicator::WithSubscriptions];
-    for &link in links {
-        let results =
-            take_turns(&replicators, report.rounds, |replicator| traffic.round(replicator, link))?;
-        let totals = |rounds: &[Round]| Vec::from_iter(rounds.iter().map(|round| round.total));
-        for (replicator, rounds) in replicators.iter().zip(&results) {
-            let name = format!("{link}, {replicator}");
-            report.figures.extend(figures(&name, rounds));
-            report.rows.push(Row::new(name, &totals(rounds), &[], &totals(&results[0])));
-        }
+    let results =
+        take_turns(&REPLICATORS, report.rounds, |replicator| traffic.round(replicator, link))?;
+    let totals = |rounds: &[Round]| Vec::from_iter(rounds.iter().map(|round| round.total));
+    for (replicator, rounds) in REPLICATORS.iter().zip(&results) {
+        let name = format!("{link}, {replicator}");
+        report.figures.extend(figures(&name, rounds));
+        report.rows.push(Row::new(name, &totals(rounds), &[], &totals(&results[0])));
     }
+    let [_, without, pulsar, with] = [0, 1, 2, 3].map(|index| &results[index][..]);
+    let ratio = |what: &str, others: &[Round], of: fn(&Round) -> f64| Figure {
+        what: format!("{link}, with --subscriptions: {what}"),
+        unit: Unit::Ratio,
+        value: spread(with.iter().zip(others).map(|(ours, other)| of(ours) / of(other))),
+    };
+    report.figures.extend([
+        ratio("CPU ÷ without", without, |round| round.total.cpu_ns()),
+        ratio("lag p50 ÷ replicated subscriptions", pulsar, |round| round.p50_ns as f64),
+        ratio("lag p99 ÷ replicated subscriptions", pulsar, |round| round.p99_ns as f64),
+    ]);
     Ok(())
 }
 
@@ -79,16 +99,22 @@ impl Traffic<'_> {
         clusters.java(format!("admin west subscribe {topic} app"));
         let replication = testbed.start(replicator, link, &topic)?;
         replication.wait_until_connected(&partitions);
-        clusters.java(format!("traffic west {topic} --rate {rate} --size {bytes} --to east"));
+        let state =
+            if replicator == Replicator::ReplicatedSubscriptions { " --replicated" } else { "" };
+        clusters
+            .java(format!("traffic west {topic} --rate {rate} --size {bytes} --to east{state}"));
         if *rate != UNLIMITED {
             self.settle(&topic)?;
         }
 
         clusters.java(format!("sample west {topic}"));
         let (start, cpu_before) = (Instant::now(), replication.cpu()?);
+        let carried_before = testbed.carried()?;
         sleep(MEASURED_TIME);
         let arrived = clusters.java(format!("sample west {topic}"));
         let (wall, cpu) = (start.elapsed(), replication.cpu()?.since(cpu_before));
+        let carried = testbed.carried()?;
+        let [sent, returned] = [0, 1].map(|it| (carried[it] - carried_before[it]) as f64);
 
         // This fails unless each message has arrived once.
         clusters.java(format!("stop west {topic}"));
@@ -102,6 +128,7 @@ impl Traffic<'_> {
             own: cpu.georepl,
             p50_ns: number(&arrived, "p50")?,
             p99_ns: number(&arrived, "p99")?,
+            returned: (link == Link::Far).then(|| returned / sent),
         })
     }
 
@@ -118,15 +145,20 @@ impl Traffic<'_> {
     }
 }
 
-fn figures(name: &str, rounds: &[Round]) -> [Figure; 3] {
+fn figures(name: &str, rounds: &[Round]) -> Vec<Figure> {
     let figure = |what: &str, of: fn(&Round) -> f64| Figure {
         what: format!("{name}: {what}"),
         unit: Unit::Nanoseconds,
         value: spread(rounds.iter().map(of)),
     };
-    [
+    let mut figures = vec![
         figure("lag p50", |round| round.p50_ns as f64),
         figure("lag p99", |round| round.p99_ns as f64),
         figure("georepl's own CPU", |round| Sample { cpu: round.own, ..round.total }.cpu_ns()),
-    ]
+    ];
+    if let Some(returned) = rounds.iter().map(|round| round.returned).collect::<Option<Vec<_>>>() {
+        let what = format!("{name}: bytes from east ÷ bytes to east");
+        figures.push(Figure { what, unit: Unit::Ratio, value: spread(returned) });
+    }
+    figures
 }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use georepl_benches::binary::Process;
@@ -10,7 +10,8 @@ use georepl_benches::{Failed, count, cpu_of};
 use georepl_tests::daemon::until;
 use serde_json::Value;
 
-use super::{Clusters, long_link, start_server};
+use super::server::Server;
+use super::{Clusters, long_link};
 
 /// Pulsar's `replicationProducerQueueSize`.
 const DEFAULT_QUEUE: u32 = 1_000;
@@ -29,6 +30,8 @@ pub(crate) enum Replicator<'a> {
     TunedPulsar {
         queue: u32,
     },
+    /// Pulsar replicates in both directions, as that needs.
+    ReplicatedSubscriptions,
     ThroughBroker,
     FromBookies,
     WithSubscriptions,
@@ -39,8 +42,10 @@ pub(crate) enum Replicator<'a> {
 pub(crate) struct Testbed<'a> {
     pub(crate) clusters: Clusters,
     binary: &'a Path,
-    far_url: String,
-    _far_proxy: Child,
+    /// The long links to east's broker and admin API.
+    far: [Server; 2],
+    /// The one to west's broker.
+    back: Option<Server>,
 }
 
 /// One replicator at work on one topic.
@@ -63,10 +68,29 @@ impl<'a> Testbed<'a> {
     pub(crate) fn up(binary: &'a Path) -> Result<Self, Failed> {
         run(Command::new(binary).arg("--version"))?;
         let clusters = Clusters::up();
-        let (far_proxy, far_url) = start_server(&clusters.servers.variable("EAST_BROKER"))?;
-        let admin = clusters.servers.variable("EAST_ADMIN");
-        clusters.java(format!("admin west cluster far {far_url} {admin}"));
-        Ok(Self { clusters, binary, far_url, _far_proxy: far_proxy })
+        let start = |name| Server::start(&clusters.servers.variable(name));
+        let far = [start("EAST_BROKER")?, start("EAST_ADMIN")?];
+        clusters.java(format!("admin west cluster far {} {}", far[0].url, far[1].url));
+        Ok(Self { clusters, binary, far, back: None })
+    }
+
+    /// Puts long links between the clusters under their own names, which replicated subscriptions use. A
+    /// broker keeps its client, so this precedes the first replication.
+    pub(crate) fn separate_clusters(&mut self) -> Result<(), Failed> {
+        let Self { clusters, far: [broker, admin], .. } = &*self;
+        clusters.java(format!("admin west reroute east {} {}", broker.url, admin.url));
+        let back = Server::start(&clusters.servers.variable("WEST_BROKER"))?;
+        let admin = clusters.servers.variable("WEST_ADMIN");
+        clusters.java(format!("admin east reroute west {} {admin}", back.url));
+        self.back = Some(back);
+        Ok(())
+    }
+
+    /// The bytes that the long links have carried from west to east, and from east to west.
+    pub(crate) fn carried(&self) -> Result<[u64; 2], Failed> {
+        let [broker, admin] = [self.far[0].carried()?, self.far[1].carried()?];
+        let back = self.back.as_ref().map(Server::carried).transpose()?.unwrap_or_default();
+        Ok([broker[0] + admin[0] + back[1], broker[1] + admin[1] + back[0]])
     }
 
     pub(crate) fn start(
@@ -75,17 +99,30 @@ impl<'a> Testbed<'a> {
         link: Link,
         topic: &'a str,
     ) -> Result<Replication<'a>, Failed> {
-        let mut command =
-            self.georepl(&["replicate", topic, "--follow", "--to", &self.east(link), "--from"]);
+        Ok(match replicator {
+            Replicator::Pulsar => self.start_pulsar(DEFAULT_QUEUE, link, topic),
+            Replicator::TunedPulsar { queue } => self.start_pulsar(queue, link, topic),
+            Replicator::ReplicatedSubscriptions => {
+                self.clusters.java(format!("admin east replicate {} west,east", namespace(topic)));
+                self.start_pulsar(DEFAULT_QUEUE, Link::Near, topic)
+            }
+            _ => {
+                let process = self.replicate(replicator, link, topic).arg("--follow").spawn()?;
+                Replication { testbed: self, topic, process: Some(Process(process)) }
+            }
+        })
+    }
+
+    /// The command of one of georepl's replicators.
+    pub(crate) fn replicate(&self, replicator: Replicator<'_>, link: Link, topic: &str) -> Command {
+        let mut command = self.georepl(&["replicate", topic, "--to", &self.east(link), "--from"]);
         match replicator {
-            Replicator::Pulsar => return Ok(self.start_pulsar(DEFAULT_QUEUE, link, topic)),
-            Replicator::TunedPulsar { queue } => return Ok(self.start_pulsar(queue, link, topic)),
-            Replicator::ThroughBroker => command.arg(self.west()),
             Replicator::FromBookies => command.arg(self.west()).arg(self.bookies_flag()),
             Replicator::WithSubscriptions => command.arg(self.west()).arg("--subscriptions"),
             Replicator::RemoteLimit(region) => command.arg(region).arg("--forward"),
+            _ => command.arg(self.west()),
         };
-        Ok(Replication { testbed: self, topic, process: Some(Process(command.spawn()?)) })
+        command
     }
 
     fn start_pulsar(&'a self, queue: u32, link: Link, topic: &'a str) -> Replication<'a> {
@@ -111,11 +148,13 @@ impl<'a> Testbed<'a> {
         format!("--from-bookies=zk://{}/ledgers", self.clusters.servers.variable("WEST_ZOOKEEPER"))
     }
 
-    /// The admin API is never behind the long link.
     fn east(&self, link: Link) -> String {
-        let [near, admin] =
-            ["EAST_BROKER", "EAST_ADMIN"].map(|name| self.clusters.servers.variable(name));
-        let broker = if link == Link::Far { &self.far_url } else { &near };
+        let [broker, admin] = match link {
+            Link::Near => {
+                ["EAST_BROKER", "EAST_ADMIN"].map(|name| self.clusters.servers.variable(name))
+            }
+            Link::Far => self.far.each_ref().map(|it| it.url.clone()),
+        };
         format!("{broker}?admin={admin}&timeout=30#east")
     }
 }
@@ -139,9 +178,10 @@ impl Replication<'_> {
     /// Waits until the replicator has left these partitions at east.
     pub(crate) fn stop(mut self, partitions: &[String]) {
         if self.process.take().is_none() {
-            self.testbed
-                .clusters
-                .java(format!("admin west replicate {} west", namespace(self.topic)));
+            for cluster in ["west", "east"] {
+                let line = format!("admin {cluster} replicate {} {cluster}", namespace(self.topic));
+                self.testbed.clusters.java(line);
+            }
         }
         for partition in partitions {
             until("the replicator to disconnect", || (!self.is_connected(partition)).then_some(()));
@@ -176,6 +216,7 @@ impl fmt::Display for Replicator<'_> {
         match self {
             Self::Pulsar => f.write_str("Pulsar"),
             Self::TunedPulsar { queue } => write!(f, "Pulsar, queue of {}", count((*queue).into())),
+            Self::ReplicatedSubscriptions => f.write_str("Pulsar with replicated subscriptions"),
             Self::ThroughBroker => f.write_str("through the broker"),
             Self::FromBookies => f.write_str("from the bookies"),
             Self::WithSubscriptions => f.write_str("with --subscriptions"),

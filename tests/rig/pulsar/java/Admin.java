@@ -44,6 +44,8 @@ final class Admin {
                 admin.tenants().updateTenant("public",
                         TenantInfo.builder().allowedClusters(Set.copyOf(admin.clusters().getClusters())).build());
             }
+            case "reroute" -> admin.clusters().updateCluster(at,
+                    ClusterData.builder().brokerServiceUrl(to).serviceUrl(words.get(3)).build());
             case "max-producers" -> admin.namespaces().setMaxProducersPerTopic(at, Integer.parseInt(to));
             case "max-consumers" -> admin.namespaces().setMaxConsumersPerTopic(at, Integer.parseInt(to));
             case "publish-rate" -> admin.namespaces().setPublishRate(at, new PublishRate(Integer.parseInt(to), -1));

@@ -37,7 +37,7 @@ public final class Tool {
             admin   CLUSTER …                      see Admin
             proxy   open CLUSTER | ID cut|refuse|mend|cut-at N|spoil N|swallow N|limit BYTES_PER_S|seen     see Proxy
             drain   CLUSTER TOPIC REMOTE           see Bench
-            traffic CLUSTER TOPIC [--rate N] [--size 100] [--to CLUSTER]     timed traffic in the background; see Traffic
+            traffic CLUSTER TOPIC [--rate N] [--size 100] [--to CLUSTER] [--replicated]     timed traffic in the background; see Traffic
             sample | stop CLUSTER TOPIC            its latency since the last sample | ends it
             lag     CLUSTER TOPIC [FROM]           see Bench
             connect CLUSTER TOPIC                  a producer that stays connected

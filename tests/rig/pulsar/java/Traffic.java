@@ -16,6 +16,7 @@ import org.apache.pulsar.client.api.Producer;
  *
  * <p>With {@code --to CLUSTER}, each cluster has a consumer, and a message is done when that cluster's has it. Otherwise
  * messages are not batched, and are done at their receipt. Without {@code --rate}, it publishes as fast as they get done.
+ * With {@code --replicated}, Pulsar replicates the state of the source's subscription.
  */
 final class Traffic {
     private static final int UNFINISHED_MAX = 20_000;
@@ -34,6 +35,7 @@ final class Traffic {
         String topic = options.words.get(1);
         if (options.has("to")) {
             consumers.add(source.newConsumer().topic(topic).subscriptionName("app")
+                    .replicateSubscriptionState(options.has("replicated"))
                     .messageListener(Consumer::acknowledgeAsync).subscribe());
             consumers.add(tool.client(options.get("to")).newConsumer().topic(topic).subscriptionName("observer")
                     .messageListener(this::observe).subscribe());
