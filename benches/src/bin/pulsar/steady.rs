@@ -2,6 +2,7 @@
 //!
 //! Lag runs from the time at which a message is due at west's producer until east's consumer has it.
 //! The processor time is that of both clusters and georepl, per message.
+//! A subscription's lag is its backlog in east at the end of a round, as a time of traffic.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -36,6 +37,8 @@ struct Round {
     p99_ns: u64,
     /// The bytes from east for each byte to east, if they cross the long link.
     returned: Option<f64>,
+    /// A sync that falls behind would save processor time.
+    subscription_lag: Option<Duration>,
 }
 
 /// Pulsar and georepl without subscriptions, and then with them.
@@ -115,6 +118,14 @@ impl Traffic<'_> {
         let (wall, cpu) = (start.elapsed(), replication.cpu()?.since(cpu_before));
         let carried = testbed.carried()?;
         let [sent, returned] = [0, 1].map(|it| (carried[it] - carried_before[it]) as f64);
+        let entries = number(&arrived, "messages")?;
+        let mut subscription_lag = None;
+        if REPLICATORS[2..].contains(&replicator) {
+            let backlog = clusters.java(format!("admin east backlog-bytes {topic} app"));
+            let backlog = backlog.as_u64().ok_or_else(|| format!("{backlog} is no backlog"))?;
+            let traffic = entries.max(1) * *bytes as u64;
+            subscription_lag = Some(wall.mul_f64(backlog as f64 / traffic as f64));
+        }
 
         // This fails unless each message has arrived once.
         clusters.java(format!("stop west {topic}"));
@@ -122,13 +133,13 @@ impl Traffic<'_> {
         for cluster in ["west", "east"] {
             clusters.java(format!("admin {cluster} delete-partitioned {topic}"));
         }
-        let entries = number(&arrived, "messages")?;
         Ok(Round {
             total: Sample { wall, cpu: cpu.west + cpu.east + cpu.georepl, entries },
             own: cpu.georepl,
             p50_ns: number(&arrived, "p50")?,
             p99_ns: number(&arrived, "p99")?,
             returned: (link == Link::Far).then(|| returned / sent),
+            subscription_lag,
         })
     }
 
@@ -156,6 +167,15 @@ fn figures(name: &str, rounds: &[Round]) -> Vec<Figure> {
         figure("lag p99", |round| round.p99_ns as f64),
         figure("georepl's own CPU", |round| Sample { cpu: round.own, ..round.total }.cpu_ns()),
     ];
+    let lags = Vec::from_iter(rounds.iter().filter_map(|round| round.subscription_lag));
+    if !lags.is_empty() {
+        let value = spread(lags.iter().map(|lag| lag.as_nanos() as f64));
+        figures.push(Figure {
+            what: format!("{name}: subscription lag"),
+            unit: Unit::Nanoseconds,
+            value,
+        });
+    }
     if let Some(returned) = rounds.iter().map(|round| round.returned).collect::<Option<Vec<_>>>() {
         let what = format!("{name}: bytes from east ÷ bytes to east");
         figures.push(Figure { what, unit: Unit::Ratio, value: spread(returned) });

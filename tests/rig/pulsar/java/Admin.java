@@ -112,6 +112,11 @@ final class Admin {
             case "received" -> {
                 return admin.topics().getPartitionedStats(at, false).getMsgInCounter();
             }
+            case "backlog-bytes" -> {
+                var stats = admin.topics().getPartitionedStats(at, false, false, true, false);
+                var subscription = stats.getSubscriptions().get(to);
+                return subscription == null ? stats.getBytesInCounter() : subscription.getBacklogSize();
+            }
             case "owner" -> {
                 return admin.lookups().lookupTopic(at);
             }
