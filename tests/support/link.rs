@@ -22,8 +22,11 @@ struct State {
     server: Option<SocketAddr>,
     is_cut: bool,
     is_slow: bool,
+    interceptor: Option<Box<Interceptor>>,
     connections: Vec<Arc<Connection>>,
 }
+
+type Interceptor = dyn FnMut(&str) -> Option<u16> + Send;
 
 struct Connection {
     ends: [TcpStream; 2],
@@ -68,6 +71,11 @@ impl Link {
         self.state.lock().is_slow = true;
     }
 
+    /// Shows HTTP requests to a function. If that returns a status, the link responds instead of the server.
+    pub fn intercept(&self, status_for: impl FnMut(&str) -> Option<u16> + Send + 'static) {
+        self.state.lock().interceptor = Some(Box::new(status_for));
+    }
+
     /// Ends a cut or a slowdown.
     pub fn restore(&self) {
         let mut state = self.state.lock();
@@ -97,6 +105,7 @@ fn connect(client: TcpStream, state: &Arc<Mutex<State>>) {
 }
 
 fn copy(connection: &Connection, from: usize, state: &Mutex<State>) {
+    let is_from_client = from == 0;
     let (mut from, mut to) = (&connection.ends[from], &connection.ends[1 - from]);
     let is_silent = || connection.is_silent.load(Ordering::Relaxed);
     let _ = to.set_nodelay(true);
@@ -105,6 +114,16 @@ fn copy(connection: &Connection, from: usize, state: &Mutex<State>) {
         let is_slow = state.lock().is_slow;
         let limit = if is_slow { 500 } else { buffer.len() };
         let Ok(bytes @ 1..) = from.read(&mut buffer[..limit]) else { break };
+        if is_from_client
+            && let Some(status_for) = &mut state.lock().interceptor
+            && let Some(status) = status_for(&String::from_utf8_lossy(&buffer[..bytes]))
+        {
+            let _ = write!(
+                from,
+                "HTTP/1.1 {status} \r\ncontent-length: 0\r\nconnection: close\r\n\r\n"
+            );
+            break;
+        }
         if is_slow {
             thread::sleep(Duration::from_millis(50));
         }

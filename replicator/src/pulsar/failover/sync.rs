@@ -141,7 +141,7 @@ impl SubscriptionSync {
     #[doc(hidden)]
     pub fn examine_everything(&mut self) {
         self.purpose.is_exhaustive = true;
-        self.purpose.polls = confirmation::PROMPT;
+        self.purpose.timing = confirmation::PROMPT;
         self.next_audit = None;
         self.machines.values_mut().for_each(Machine::unlimit);
     }
@@ -270,7 +270,7 @@ impl SubscriptionSync {
             let mut latest = None;
             while let Some(polls) = pending.values().map(|it| it.confirmation.polls).max() {
                 if polls > 0 {
-                    tokio::time::sleep(self.purpose.polls.delay(polls)).await;
+                    tokio::time::sleep(self.purpose.timing.polls.delay(polls)).await;
                 }
                 let mut scanned = self.refresh(&pending, positions, synced, &reading).await;
                 if scanned.is_ok() && polls == 0 && !self.purpose.is_cutover {
@@ -620,13 +620,26 @@ impl SubscriptionSync {
         }
         let is_missing = acks.is_none();
         let acks = acks.unwrap_or_default();
-        let action = state.confirmation.on_poll(&acks, self.mark_delete(name), Instant::now());
+        let action = state.confirmation.on_poll(
+            &acks,
+            self.mark_delete(name),
+            self.purpose.timing,
+            Instant::now(),
+        );
         match action {
             Action::Send | Action::SendAsConsumer => {}
             Action::Wait => return Ok(false),
             Action::GiveUp => {
                 let message = "the remote's cursor does not show the acknowledgements";
                 return Err(PulsarError::Unfit(message.into()));
+            }
+            Action::ReportSlowSearch => {
+                let message = format!(
+                    "the remote has not finished an expiry of consumed messages in {} s; check its \
+                     bookies' read latency, or unload the topic there",
+                    confirmation::SEARCH_TIME_MAX.as_secs()
+                );
+                return Err(PulsarError::Server { code: ServerError::ServiceNotReady, message });
             }
         }
         if is_missing {
@@ -636,7 +649,8 @@ impl SubscriptionSync {
             && (action == Action::Send
                 || Box::pin(self.remote.ack_as_consumer(name, last)).await.is_err())
         {
-            self.remote.ack_through(name, last).await?;
+            let expiry = self.remote.ack_through(name, last).await?;
+            state.confirmation.on_expiry(expiry, Instant::now());
         }
         if !acks.each.is_empty() {
             Box::pin(self.remote.ack_each(name, &acks.each)).await?;

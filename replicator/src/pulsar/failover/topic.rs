@@ -39,6 +39,14 @@ pub(super) struct Topic {
     reading: Option<Reading>,
 }
 
+/// A broker's response to an expiry. Only the cursor shows the result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Expiry {
+    Accepted,
+    /// It is still searching for the position of an earlier one.
+    Busy,
+}
+
 impl Topic {
     pub(super) fn at_source(source: &PulsarSource, name: &str) -> Self {
         Self {
@@ -169,19 +177,24 @@ impl Topic {
 
     /// Starts a cumulative acknowledgement. Unlike a reset, an expiry never moves a subscription
     /// back and keeps its consumers connected.
-    pub(super) async fn ack_through(&self, name: &str, last: Position) -> Result<(), PulsarError> {
+    pub(super) async fn ack_through(
+        &self,
+        name: &str,
+        last: Position,
+    ) -> Result<Expiry, PulsarError> {
         let partition = partition_of(&self.name).map_or(-1, |(_, index)| i64::from(index));
         let id = json!({ "ledgerId": last.ledger.get(), "entryId": last.entry.get(), "partitionIndex": partition });
         let path = format!("{}/expireMessages", self.subscription_path(name)?);
-        let Err(error) = self.admin().call(Method::POST, &path, &id).await else { return Ok(()) };
+        let Err(error) = self.admin().call(Method::POST, &path, &id).await else {
+            return Ok(Expiry::Accepted);
+        };
         require_granted(name, &error)?;
-        // Another expiry is in progress. The caller checks the cursor.
         if error.has_status(StatusCode::CONFLICT) {
-            return Ok(());
+            return Ok(Expiry::Busy);
         }
         // With `lazyCursorRecovery`, only a consumer makes the broker load the subscription.
         if error.has_status(StatusCode::NOT_FOUND) {
-            return self.attach(name).await?.leave().await;
+            return self.attach(name).await?.leave().await.map(|()| Expiry::Accepted);
         }
         Err(error.into())
     }

@@ -1,7 +1,19 @@
 //! A replication does not read again what its replicator has seen.
 
+use georepl_tests::link::Link;
+
 use super::super::SHARED;
 use super::Route;
+
+impl Route<'_> {
+    /// Puts a link in front of east's admin API.
+    fn east_admin_link(&mut self) -> Link {
+        let (link, admin) = (Link::open(), self.clusters.servers.variable("EAST_ADMIN"));
+        link.lead_to(Some(admin.trim_start_matches("http://").parse().unwrap()));
+        self.east = self.east.replace(&admin, &format!("http://{}", link.address));
+        link
+    }
+}
 
 #[test]
 fn sync_reads_no_backlog_at_the_remote_also_after_a_restart() {
@@ -77,20 +89,45 @@ fn lost_anchor_is_noticed_if_its_copies_are_long_before_the_cutover() {
 }
 
 #[test]
+#[ignore = "slow: .ci/full servers"]
+fn sync_waits_for_a_remote_that_is_busy_with_an_expiry() {
+    let mut route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    route.admin(format!("subscribe {topic} app"));
+    route.produce(&topic, 0..4);
+    route.consume(&topic, "app --count 2");
+    let mut rejections = std::iter::repeat_n(409, 7);
+    let link = route.east_admin_link();
+    link.intercept(move |request| {
+        request.contains("/expireMessages").then(|| rejections.next())?
+    });
+    route.replicate(&format!("{topic} --subscriptions"), 0);
+    assert_eq!(route.backlog_in_east(&topic, "app"), [2, 3]);
+}
+
+#[test]
 fn interrupted_sync_is_not_taken_for_a_consumer_after_unloads() {
-    let route = Route::new(&SHARED);
+    let mut route = Route::new(&SHARED);
+    let link = route.east_admin_link();
     let topic = route.topic("t");
     route.admin(format!("subscribe {topic} app"));
     route.produce(&topic, 0..8);
     route.consume(&topic, "app --count 2");
     route.sync("");
     route.consume(&topic, "app --count 2");
+    // The follower never sees the result of its expiry.
+    let mut has_expired = false;
+    link.intercept(move |request| {
+        has_expired |= request.contains("/expireMessages");
+        (has_expired && request.starts_with("GET")).then_some(503)
+    });
     let mut following =
         route.shell.spawn(&route.line("replicate", &format!("{topic} --subscriptions --follow")));
     following.until(|| {
         SHARED.java(format!("admin east stats {topic}"))["subscriptions"]["app"]["msgBacklog"] == 4
     });
     drop(following);
+    link.intercept(|_| None);
 
     route.consume(&topic, "app --count 2");
     for cluster in ["west", "east"] {

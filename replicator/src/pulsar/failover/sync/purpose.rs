@@ -1,9 +1,7 @@
 //! What a sync is for.
 
-use georepl_storage::Backoff;
-
 use super::SubscriptionSync;
-use super::confirmation::PROMPT;
+use super::confirmation::{PROMPT, Timing};
 use crate::pulsar::PulsarRemote;
 use crate::pulsar::index::run::RUNS_MAX;
 
@@ -20,8 +18,7 @@ pub struct Purpose {
     pub(super) is_cutover: bool,
     /// It judges a subscription that the remote lacks as if it had just been created.
     pub(super) assumes_missing: bool,
-    /// The delays between its polls for an acknowledgement.
-    pub(super) polls: Backoff,
+    pub(super) timing: Timing,
 }
 
 impl Purpose {
@@ -32,7 +29,7 @@ impl Purpose {
         is_read_only: false,
         is_cutover: false,
         assumes_missing: false,
-        polls: PROMPT,
+        timing: PROMPT,
     };
     /// Gives the remote a backup's positions.
     pub const RESTORE: Self =

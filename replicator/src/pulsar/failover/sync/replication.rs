@@ -22,7 +22,7 @@ pub async fn follow_replicator(
     cursor: &PulsarCursor,
     checkpoint: Option<Checkpoint>,
 ) {
-    sync.purpose.polls = PERIODIC;
+    sync.purpose.timing = PERIODIC;
     let Some(echoes) = cursor.record_echoes().await else { return };
     let source = Source { cluster: sync.sender.clone(), topic: sync.remote.name.as_str().into() };
     let receipts = Arc::default();
