@@ -24,7 +24,7 @@ pub(super) struct Watch {
     carried_ms: Option<u64>,
     /// The source's position that a sync has begun to carry. The remote's acknowledgements before it may be that sync's.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) carrying: Option<End>,
+    carrying: Option<End>,
     /// The remote's position, from when it was [`Use::Consumed`] until a reset there or a consumer at the source.
     #[serde(skip_serializing_if = "Option::is_none")]
     consumed: Option<End>,
@@ -110,6 +110,25 @@ impl Watch {
     /// It forgets everything that has happened at the remote up to this time.
     pub(super) fn since(own_flow_ms: Option<u64>) -> Self {
         Self { own_flow_ms, ..Self::default() }
+    }
+
+    /// Call it before acknowledging up to `consumed`. Returns whether that is an advance, which has to be stored first.
+    pub(super) fn announce(&mut self, synced: Option<Place>, consumed: Place) -> bool {
+        let is_advance = self.hold.is_none() && Some(consumed) > synced;
+        if is_advance {
+            self.carrying = self.carrying.max(Some(End::at(consumed)));
+        }
+        is_advance
+    }
+
+    /// Whether the remote has acknowledged a copy that no sync explains.
+    pub(super) fn is_past_sync(&self, synced: Option<Place>, acked: Option<Place>) -> bool {
+        synced.is_some() && acked > synced.max(self.carrying.map(End::place))
+    }
+
+    /// A sync needs no further acknowledgement.
+    pub(super) fn on_synced(&mut self) {
+        self.carrying.take_if(|_| self.hold.is_none());
     }
 
     /// `None` if the remote has had no consumer of its own, so that any advance is carried.

@@ -336,7 +336,7 @@ impl SubscriptionSync {
             None => consumed,
         };
         let mut result = Synced { watch: earlier.watch.clone(), ..Synced::through(through) };
-        result.watch.carrying.take_if(|_| earlier.watch.hold.is_none());
+        result.watch.on_synced();
         result.ahead = machine.acked_through().filter(|place| *place > consumed);
         let unmatched = self.found.unmatched.ranges();
         result.unmatched = entries_in(unmatched.flat_map(|run| machine.acked().open_parts(run)));

@@ -15,6 +15,8 @@ enum Action {
     ConsumeAtRemote,
     UnloadRemote,
     Sync,
+    /// It ends after its acknowledgements, and stores no result.
+    InterruptedSync,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -29,6 +31,8 @@ struct World {
     /// The entries that no consumer has had at the source.
     dropped: Vec<u64>,
     synced: u64,
+    /// As `synced`, with the interrupted syncs.
+    carried: u64,
     remote: u64,
     remote_flow_ms: u64,
     has_remote_expired: bool,
@@ -54,17 +58,19 @@ impl World {
             }
             Action::ConsumeAtRemote => (self.remote, self.remote_flow_ms) = (self.remote + 1, now),
             Action::UnloadRemote => (self.remote_flow_ms, self.has_remote_expired) = (0, false),
-            Action::Sync => self.sync(),
+            Action::Sync | Action::InterruptedSync => self.sync(action),
         }
         self.source += u64::from(matches!(action, Action::Consume | Action::Skip | Action::Expire));
         (self.source.max(self.remote) <= ENTRIES).then_some(self)
     }
 
-    fn sync(&mut self) {
+    fn sync(&mut self, action: Action) {
         let remote = Remote {
             has_application: false,
             flow_ms: self.remote_flow_ms,
-            is_past_sync: self.remote > self.synced,
+            is_past_sync: self
+                .watch
+                .is_past_sync(Some(place(self.synced)), Some(place(self.remote))),
             has_expired: self.has_remote_expired,
             mark_delete: place(self.remote),
             is_at_start: self.remote == 0,
@@ -87,29 +93,36 @@ impl World {
             };
             self.watch.on_source(source, remote, remote_use, open);
         }
+        self.watch.announce(Some(place(self.synced)), place(self.source));
         self.watch = serde_json::from_value(serde_json::json!(self.watch)).unwrap();
         if self.watch.hold.is_some() {
             assert!(self.history.contains(&Action::ConsumeAtRemote), "a standby is held: {self:?}");
             return;
         }
         // The counters cannot divide one interval between a consumer and a skip.
-        let mut intervals = self.history.split(|it| *it == Action::Sync);
+        let mut intervals =
+            self.history.split(|it| matches!(it, Action::Sync | Action::InterruptedSync));
         let is_mixed = intervals.any(|it| {
             it.contains(&Action::Consume)
                 && (it.contains(&Action::Skip) || it.contains(&Action::Unload))
         });
         let loses = self.dropped.iter().any(|it| *it >= self.remote);
         assert!(
-            !(loses && remote.is_past_sync) || is_mixed,
+            !(loses && self.remote > self.carried) || is_mixed,
             "the remote's consumer loses an entry: {self:?}"
         );
         self.has_remote_expired |= self.source > self.remote;
-        (self.synced, self.remote) = (self.source, self.remote.max(self.source));
+        (self.carried, self.remote) = (self.source, self.remote.max(self.source));
+        if action == Action::Sync {
+            self.synced = self.source;
+            self.watch.on_synced();
+        }
     }
 
     fn explore(&self, depth: u32) -> u32 {
         use Action::*;
-        let actions = [Consume, Skip, Expire, Unload, ConsumeAtRemote, UnloadRemote, Sync];
+        let actions =
+            [Consume, Skip, Expire, Unload, ConsumeAtRemote, UnloadRemote, Sync, InterruptedSync];
         let next = actions.into_iter().filter(|_| depth > 0).filter_map(|it| self.clone().step(it));
         u32::from(self.watch.hold.is_some()) + next.map(|it| it.explore(depth - 1)).sum::<u32>()
     }
@@ -145,8 +158,9 @@ fn only_a_consumers_advance_follows_a_drill() {
 #[test]
 fn stored_form_is_stable() {
     let stored = r#"{"own_flow_ms":5,"carried_ms":6,"consumed":"8:1","source":{"mark_delete":"3:9","read":"3:9","ledger":3,"advanced_ms":0,"expired":0,"delivered":0},"hold":{"end":"3:9","cause":"no-consumer","remote_use":"consumed","has_entries":true}}"#;
-    assert_eq!(
-        serde_json::to_string(&serde_json::from_str::<Watch>(stored).unwrap()).unwrap(),
-        stored
-    );
+    let during_sync = r#"{"carried_ms":6,"carrying":"3:9"}"#;
+    for stored in [stored, during_sync] {
+        let watch: Watch = serde_json::from_str(stored).unwrap();
+        assert_eq!(serde_json::to_string(&watch).unwrap(), stored);
+    }
 }

@@ -36,11 +36,8 @@ impl SubscriptionSync {
     ) -> Result<(), PulsarError> {
         let mut has_advance = false;
         for (name, Synced { through, watch, .. }) in synced.iter_mut() {
-            let consumed = positions.mark_deletes[name];
-            let is_carried = watch.hold.is_none() && !self.ended.contains_key(name);
-            if is_carried && Some(consumed) > *through {
-                watch.carrying = watch.carrying.max(Some(End::at(consumed)));
-                has_advance = true;
+            if !self.ended.contains_key(name) {
+                has_advance |= watch.announce(*through, positions.mark_deletes[name]);
             }
         }
         if !has_advance {
@@ -88,8 +85,7 @@ impl SubscriptionSync {
                     .map(|it| it.flow_ms)
                     .filter(|it| *it > left_ms)
                     .unwrap_or(0),
-                is_past_sync: through.is_some()
-                    && machine.acked_through() > through.max(result.watch.carrying.map(End::place)),
+                is_past_sync: result.watch.is_past_sync(through, machine.acked_through()),
                 has_expired: stats.is_some_and(|it| it.expired > 0),
                 mark_delete: machine.acked().mark_delete,
                 is_at_start: view.ledgers.count(ORIGIN, machine.acked().mark_delete) == 0,
