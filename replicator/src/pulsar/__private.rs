@@ -105,6 +105,19 @@ pub async fn has_moved_cursors(compaction: &Compaction) -> Result<bool, PulsarEr
     compaction.has_moved_cursors().await
 }
 
+/// Makes the remote deliver the compacted history with `readCompacted` wherever the source does.
+pub async fn enable_replays(
+    compaction: &Compaction,
+    positions: &Positions,
+) -> Result<(), PulsarError> {
+    compaction.enable_replays(positions).await
+}
+
+/// Where a copy pauses for the compacted history, if an earlier process may have ended in that pause.
+pub fn unpassed_history(positions: &Positions) -> Option<Place> {
+    positions.unpassed_history()
+}
+
 /// The differences in the partition counts and the schemas that a replication would not remove.
 pub async fn lasting_differences(
     remote: &PulsarRemote,

@@ -9,6 +9,7 @@ use georepl_cursor::Place;
 
 use super::machine::Scanned;
 use super::origin::TopicStart;
+use super::subscriptions::Positions;
 use super::topic::Topic;
 use crate::message::Facts;
 use crate::pulsar::client::admin::Policy;
@@ -113,6 +114,20 @@ impl Compaction {
     /// Whether a rollover has moved the remote's compaction cursor to the start of the new ledger.
     pub(crate) async fn has_moved_cursors(&self) -> Result<bool, PulsarError> {
         Ok(self.remote.internal_stats().await?.horizon.entries == 0)
+    }
+
+    /// Moves the subscriptions that need the history to the start of a ledger, once they have acknowledged its copies.
+    pub(crate) async fn enable_replays(&self, positions: &Positions) -> Result<(), PulsarError> {
+        self.roll_over_remote().await?;
+        // A rollover does not move a cursor whose ledger the broker has trimmed since that acknowledgement.
+        let stats = self.remote.internal_stats().await?;
+        for name in positions.replaying() {
+            let position = stats.cursors.get(name).map(|it| it.acked.mark_delete);
+            if position.is_some_and(|it| it.entries > 0 && it < stats.ledgers.start()) {
+                self.remote.reset_to_earliest(name).await?;
+            }
+        }
+        Ok(())
     }
 
     /// `backlog` is a [`Settlement::oldest_compacted`](super::Settlement::oldest_compacted).

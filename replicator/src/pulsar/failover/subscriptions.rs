@@ -114,9 +114,21 @@ impl Positions {
     /// The end of the compacted history, if a subscription may need that and no later entry is replicated.
     #[doc(hidden)]
     pub fn history_ahead(&self) -> Option<Place> {
+        self.unpassed_history().filter(|_| self.acked.values().any(|it| it.mark_delete == ORIGIN))
+    }
+
+    /// As [`history_ahead`](Self::history_ahead), also if the sync has begun to acknowledge its copies.
+    pub(crate) fn unpassed_history(&self) -> Option<Place> {
         let end = self.history_end();
-        let is_needed = self.is_compacted && self.acked.values().any(|it| it.mark_delete == ORIGIN);
+        let is_needed = self.replaying().next().is_some();
         (is_needed && self.ledgers.count(end, self.replicated) == 0).then_some(end)
+    }
+
+    /// The subscriptions that get the whole compacted history with `readCompacted`.
+    pub(super) fn replaying(&self) -> impl Iterator<Item = &String> {
+        let is_at_start = |place: Place| place.entries == 0 && place <= self.history_end();
+        let at_start = self.acked.iter().filter(move |(_, it)| is_at_start(it.mark_delete));
+        at_start.map(|(name, _)| name).filter(|it| self.is_compacted && !self.shared.contains(*it))
     }
 
     /// The place after the last compacted entry, if that is not replicated yet, and a subscription may

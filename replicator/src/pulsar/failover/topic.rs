@@ -143,9 +143,8 @@ impl Topic {
             Err(_) => {}
         }
         // The admin API creates it at the end and then moves it, and leaves it there if that fails.
-        let earliest = json!({ "ledgerId": -1, "entryId": -1 });
         let path = self.subscription_path(name)?;
-        let Err(error) = self.admin().call(Method::PUT, &path, &earliest).await else {
+        let Err(error) = self.admin().call(Method::PUT, &path, &earliest()).await else {
             return Ok(());
         };
         require_granted(name, &error)?;
@@ -156,6 +155,12 @@ impl Topic {
         // It does not delete a subscription that has a consumer.
         let _ = self.admin().call(Method::DELETE, &path, &Value::Null).await;
         Err(error.into())
+    }
+
+    pub(super) async fn reset_to_earliest(&self, name: &str) -> Result<(), PulsarError> {
+        let path = format!("{}/resetcursor", self.subscription_path(name)?);
+        self.admin().call(Method::POST, &path, &earliest()).await?;
+        Ok(())
     }
 
     /// Fails if the role may not use a subscription, which need not exist.
@@ -332,6 +337,10 @@ impl Topic {
         let name = utf8_percent_encode(name, NON_ALPHANUMERIC).to_string();
         topic_resource(&self.name, &subscription(&name))
     }
+}
+
+fn earliest() -> Value {
+    json!({ "ledgerId": -1, "entryId": -1 })
 }
 
 fn require_granted(name: &str, error: &AdminError) -> Result<(), PulsarError> {

@@ -139,6 +139,34 @@ fn trimmed_history_reaches_only_consumers_with_read_compacted() {
 }
 
 #[test]
+fn history_outlasts_a_kill_and_a_trim_right_after_its_copies_are_acknowledged() {
+    let mut route = Route::west_only(&DEFAULTS);
+    let (link, topic) = (route.east_admin_link(), route.topic("table"));
+    route.put(&topic, 0, 9);
+    route.admin(format!("compact {topic}"));
+    route.trim(&topic);
+    route.admin(format!("subscribe {topic} view"));
+    route.put(&topic, 9, 1);
+
+    link.intercept(super::fail_after_expiry());
+    let follow = format!("{topic} --policies --subscriptions --follow");
+    let following = route.shell.spawn(&route.line("replicate", &follow));
+    let internals = format!("admin east internals {topic}");
+    DEFAULTS.java_until(&internals, |it| {
+        it["cursors"]["view"]["markDeletePosition"].as_str().is_some_and(|it| !it.ends_with(":-1"))
+    });
+    drop(following);
+    DEFAULTS.java_until(&internals, |it| {
+        route.post("east", &format!("persistent/{}/table/trim", route.namespace), "");
+        it["numberOfEntries"] == 0
+    });
+    link.intercept(|_| None);
+
+    route.cutover("", 0);
+    route.both_deliver(&topic, "view --compacted", &[6, 7, 8, 9]);
+}
+
+#[test]
 fn position_inside_a_batch_of_the_trimmed_history_is_carried_or_named() {
     let route = Route::west_only(&DEFAULTS);
     let topic = route.topic("table");

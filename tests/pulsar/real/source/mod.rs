@@ -33,6 +33,7 @@ mod undo;
 mod unloads;
 
 use georepl_tests::daemon::until;
+use georepl_tests::link::Link;
 use serde_json::Value;
 
 use super::Clusters;
@@ -56,6 +57,15 @@ fn rest_with(options: &[&str], method: &str, url: &str, body: &Value) -> Result<
     if output.status.success() { Ok(text) } else { Err(text) }
 }
 
+/// For [`Link::intercept`]: a sync never sees the result of its expiry.
+fn fail_after_expiry() -> impl FnMut(&str) -> Option<u16> {
+    let mut has_expired = false;
+    move |request| {
+        has_expired |= request.contains("/expireMessages");
+        (has_expired && request.starts_with("GET")).then_some(503)
+    }
+}
+
 /// A namespace that both clusters have, and that Pulsar does not replicate.
 struct Route<'a> {
     clusters: &'a Clusters,
@@ -75,6 +85,14 @@ impl<'a> Route<'a> {
             format!("{}?admin={}&timeout=60#{name}", variable("BROKER"), variable("ADMIN"))
         });
         Self { clusters, shell: Shell::new(), namespace, west, east }
+    }
+
+    /// Puts a link in front of east's admin API.
+    fn east_admin_link(&mut self) -> Link {
+        let (link, admin) = (Link::open(), self.clusters.servers.variable("EAST_ADMIN"));
+        link.lead_to(Some(admin.trim_start_matches("http://").parse().unwrap()));
+        self.east = self.east.replace(&admin, &format!("http://{}", link.address));
+        link
     }
 
     /// A topic in west that only georepl's subscription will retain.

@@ -1,19 +1,7 @@
 //! A replication does not read again what its replicator has seen.
 
-use georepl_tests::link::Link;
-
 use super::super::SHARED;
-use super::Route;
-
-impl Route<'_> {
-    /// Puts a link in front of east's admin API.
-    fn east_admin_link(&mut self) -> Link {
-        let (link, admin) = (Link::open(), self.clusters.servers.variable("EAST_ADMIN"));
-        link.lead_to(Some(admin.trim_start_matches("http://").parse().unwrap()));
-        self.east = self.east.replace(&admin, &format!("http://{}", link.address));
-        link
-    }
-}
+use super::{Route, fail_after_expiry};
 
 #[test]
 fn sync_reads_no_backlog_at_the_remote_also_after_a_restart() {
@@ -115,12 +103,7 @@ fn interrupted_sync_is_not_taken_for_a_consumer_after_unloads() {
     route.consume(&topic, "app --count 2");
     route.sync("");
     route.consume(&topic, "app --count 2");
-    // The follower never sees the result of its expiry.
-    let mut has_expired = false;
-    link.intercept(move |request| {
-        has_expired |= request.contains("/expireMessages");
-        (has_expired && request.starts_with("GET")).then_some(503)
-    });
+    link.intercept(fail_after_expiry());
     let mut following =
         route.shell.spawn(&route.line("replicate", &format!("{topic} --subscriptions --follow")));
     following.until(|| {

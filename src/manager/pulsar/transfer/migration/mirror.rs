@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use georepl_cursor::Place;
-use georepl_replicator::pulsar::__private::has_moved_cursors;
+use georepl_replicator::pulsar::__private::{enable_replays, has_moved_cursors, unpassed_history};
 use georepl_replicator::pulsar::failover::{Compaction, Positions};
 use georepl_replicator::pulsar::{PulsarCursor, PulsarSource};
 use tokio::time::sleep;
@@ -52,7 +52,10 @@ impl<'a> Mirror<'a> {
             };
             self.job.replication.add_notice(notice);
         }
-        self.history_end = positions.history_ahead();
+        self.history_end = match Notes::of(cursor).await.will_compact {
+            true => unpassed_history(positions),
+            false => positions.history_ahead(),
+        };
         self.horizon = positions.horizon_ahead();
         Ok(())
     }
@@ -126,6 +129,6 @@ impl<'a> Mirror<'a> {
         .await?;
         let positions = follower.positions(cursor).await?;
         follower.pass_on(Round::Periodic, &positions, cursor).await?;
-        Ok(self.compaction.roll_over_remote().await?)
+        Ok(enable_replays(&self.compaction, &positions).await?)
     }
 }
