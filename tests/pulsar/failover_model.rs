@@ -133,8 +133,9 @@ impl Model {
         let (source, remote) = (ledgers_of(&self.source), ledgers_of(&self.remote));
         let checkpoint = std::mem::take(copies).checkpoint(&source, &remote);
         copies.restore(&checkpoint, &source, &remote);
-        *echoes = EchoIndex::default();
+        let checkpoint = std::mem::take(echoes).checkpoint();
         echoes.start(0, place(self.source.len()));
+        echoes.restore(&checkpoint);
         self.has_all_receipts = false;
     }
 
@@ -265,6 +266,8 @@ impl World for Model {
         let [west, east] = self.published();
         let missing = (0..self.source.len()).filter(|at| !self.remote.contains(&self.source[*at]));
         let has_faults = self.faults > 0;
+        // A trimmed echo is forgotten once the remote has acknowledged its original.
+        let may_roll_back = has_faults && !self.trims;
         let others = [
             (Action::PublishWest, west < self.limits[0]),
             (Action::PublishEast, east < self.limits[1]),
@@ -281,8 +284,8 @@ impl World for Model {
             (Action::Sync, true),
             (Action::ApplyCumulative, self.cumulative.is_some()),
             (Action::ApplyIndividual, !self.individual.is_empty()),
-            (Action::RollBack { keeps_mark_delete: true }, has_faults),
-            (Action::RollBack { keeps_mark_delete: false }, has_faults),
+            (Action::RollBack { keeps_mark_delete: true }, may_roll_back),
+            (Action::RollBack { keeps_mark_delete: false }, may_roll_back),
             (Action::Restart, has_faults),
         ];
         let in_doubt = missing.clone().next().filter(|_| has_faults && self.indexes.is_some());
@@ -390,7 +393,7 @@ fn receipts_replace_the_reads_of_the_copies() {
 
 #[test]
 fn echoes_that_the_source_has_trimmed_are_acknowledged() {
-    check([Model { trims: true, ..Model::new(9, [1, 2], 0).indexed() }]);
+    check([Model { trims: true, ..Model::new(9, [1, 2], 1).indexed() }]);
 }
 
 #[test]

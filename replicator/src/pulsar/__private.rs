@@ -27,7 +27,7 @@ use super::failover::{
 };
 pub use super::index::checkpoint::Checkpoint;
 pub use super::index::copies::CopyIndex;
-pub use super::index::echoes::EchoIndex;
+pub use super::index::echoes::{EchoIndex, StoredEchoes};
 use super::index::registry::register;
 pub use super::policies::waiting::Waiting;
 use super::policies::{Policies, PolicyFinding, Question, Resource, Rules, Settings};

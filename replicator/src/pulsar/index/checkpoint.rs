@@ -12,7 +12,7 @@ use crate::pulsar::client::ledgers::Ledgers;
 const SPANS_MAX: usize = 8;
 
 /// A ledger ID, and a number of its entries.
-type StoredPlace = (u64, u64);
+pub(super) type StoredPlace = (u64, u64);
 
 /// Where the longest unbroken sequences of copies are.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -90,11 +90,11 @@ fn last_end(ledgers: &Ledgers, place: Place) -> Option<Place> {
     }
 }
 
-fn place((ledger, entries): StoredPlace) -> Place {
+pub(super) fn place((ledger, entries): StoredPlace) -> Place {
     Place { ledger: LedgerId(ledger), entries }
 }
 
-fn stored(place: Place) -> StoredPlace {
+pub(super) fn stored(place: Place) -> StoredPlace {
     (place.ledger.get(), place.entries)
 }
 

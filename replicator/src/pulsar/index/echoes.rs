@@ -6,9 +6,24 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use georepl_cursor::{Place, Position};
+use serde::{Deserialize, Serialize};
 
+use super::checkpoint::{StoredPlace, place, stored};
 use super::run::{RUNS_MAX, Run};
 use crate::pulsar::client::ledgers::ORIGIN;
+
+/// Each takes about 100 bytes of the anchor's record.
+const STORED_RUNS_MAX: usize = 16;
+
+/// The stored form of a run of echoes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredEchoes {
+    source: StoredPlace,
+    remote: StoredPlace,
+    entries: u64,
+    chunked: bool,
+    published_ms: u64,
+}
 
 /// Those of one anchor. It outlives a cursor, because an unload both closes that and lets the source trim.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -75,6 +90,30 @@ impl EchoIndex {
     pub fn prune(&mut self, acknowledged: Place) {
         while self.runs.front().is_some_and(|(run, _)| run.origin_end() <= acknowledged) {
             self.forget_first();
+        }
+    }
+
+    /// The oldest runs, because the source trims those first.
+    pub fn checkpoint(&self) -> Vec<StoredEchoes> {
+        let store = |&(run, published_ms): &(Run, u64)| StoredEchoes {
+            source: stored(run.at),
+            remote: stored(run.origin),
+            entries: run.entries,
+            chunked: run.is_chunked,
+            published_ms,
+        };
+        self.runs.iter().take(STORED_RUNS_MAX).map(store).collect()
+    }
+
+    /// Takes a checkpoint of the same epoch, after [`start`](Self::start). The index's own runs are newer.
+    pub fn restore(&mut self, checkpoint: &[StoredEchoes]) {
+        let load = |it: &StoredEchoes| {
+            let (at, origin) = (place(it.source), place(it.remote));
+            let run = Run { at, origin, entries: it.entries, is_chunked: it.chunked };
+            Some((run.within(ORIGIN, self.complete.start)?, it.published_ms))
+        };
+        if self.runs.is_empty() {
+            self.runs = checkpoint.iter().filter_map(load).collect();
         }
     }
 

@@ -12,6 +12,7 @@ use georepl_storage::{EntryId, LedgerId};
 use serde::{Deserialize, Serialize};
 
 use super::machine::{Gap, GapKind, Machine};
+use crate::pulsar::index::echoes::StoredEchoes;
 use crate::pulsar::index::landmark::Landmark;
 
 /// The subscription property that holds the record.
@@ -41,6 +42,8 @@ pub(super) struct Record {
     /// The remote was not asked yet whether it has copies from an earlier anchor.
     pub(super) is_new: bool,
     pub(super) landmark: Option<Landmark>,
+    /// Those whose originals a subscription of the remote has not acknowledged.
+    pub(super) unsynced_echoes: Vec<StoredEchoes>,
     pub(super) progress: Progress,
     pub(super) notes: BTreeMap<String, String>,
 }
@@ -74,6 +77,8 @@ struct Stored {
     new: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     echo: Option<(Pair, Pair, u32)>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    unsynced_echoes: Vec<StoredEchoes>,
     progress: BTreeMap<String, i64>,
     notes: BTreeMap<String, String>,
 }
@@ -110,6 +115,7 @@ impl Record {
             gap: None,
             is_new: true,
             landmark: None,
+            unsynced_echoes: Vec::new(),
             progress: Progress::default(),
             notes: BTreeMap::new(),
         }
@@ -138,6 +144,7 @@ impl Record {
                 original: position(original),
                 checksum,
             }),
+            unsynced_echoes: it.unsynced_echoes,
             progress: Progress::from_properties(it.progress).map_err(|error| error.to_string())?,
             notes: it.notes,
         })
@@ -160,6 +167,7 @@ impl Record {
             echo: self.landmark.map(|it| {
                 (pair(Place::before(it.echo)), pair(Place::before(it.original)), it.checksum)
             }),
+            unsynced_echoes: self.unsynced_echoes.clone(),
             progress: self.progress.to_properties(),
             notes: self.notes.clone(),
         };
@@ -275,6 +283,14 @@ mod tests {
         assert_eq!(record.encode(), STORED);
         let newer = Record::decode(&STORED.replace(r#""version":1"#, r#""version":2"#));
         assert!(newer.unwrap_err().contains("newer georepl"));
+    }
+
+    #[test]
+    fn stored_echoes_are_read_and_written_unchanged() {
+        let echoes = r#""unsynced_echoes":[{"source":[3,1],"remote":[8,0],"entries":2,"chunked":false,"published_ms":5}],"progress""#;
+        let stored = STORED.replace(r#""progress""#, echoes);
+        let record = Record::decode(&stored).unwrap();
+        assert_eq!((record.unsynced_echoes.len(), record.encode()), (1, stored));
     }
 
     #[test]

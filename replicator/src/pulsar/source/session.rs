@@ -315,6 +315,7 @@ impl Session {
             record.caught_up_ms = 0;
         }
         (record.epoch, record.next, record.gap, record.is_new) = (new_epoch(), None, None, false);
+        record.unsynced_echoes.clear();
         let skipped = ledgers.count(from, record.place);
         self.shared.queue.lock().move_to(record.place, skipped);
         (self.machine, self.milestone) = (record.machine(), None);
@@ -329,7 +330,9 @@ impl Session {
 
     pub(super) fn start_echoes(&self) {
         if let Some(echoes) = &self.echoes {
-            echoes.index.lock().start(self.record.epoch, self.machine.place());
+            let mut index = echoes.index.lock();
+            index.start(self.record.epoch, self.machine.place());
+            index.restore(&self.record.unsynced_echoes);
         }
     }
 
@@ -840,6 +843,9 @@ impl Session {
 
     async fn write(&mut self) -> Result<(), CursorError> {
         self.follow_queue();
+        if let Some(echoes) = &self.echoes {
+            self.record.unsynced_echoes = echoes.index.lock().checkpoint();
+        }
         if self.stored.as_ref() != Some(&self.record) {
             Box::pin(self.anchor.write(&self.record)).await?;
             self.stored = Some(self.record.clone());

@@ -58,6 +58,23 @@ fn replication_back_reads_only_the_end_of_the_old_clusters_history() {
 }
 
 #[test]
+fn echoes_that_the_source_trims_between_two_runs_are_acknowledged() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    route.admin(format!("subscribe {topic} app"));
+    route.produce(&topic, 0..1);
+    route.sync("");
+    SHARED.java(format!("produce east {topic} --from 1 --count 4"));
+    route.shell.run(&route.back("replicate"), 0);
+    route.sync("");
+    route.consume(&topic, "app --count 5");
+    route.trim(&topic);
+    SHARED.java(format!("produce east {topic} --from 5"));
+    route.sync("");
+    assert_eq!(route.backlog_in_east(&topic, "app"), [5]);
+}
+
+#[test]
 fn lost_anchor_is_noticed_if_its_copies_are_long_before_the_cutover() {
     let route = Route::new(&SHARED);
     route.admin(format!("retain {}", route.namespace));
