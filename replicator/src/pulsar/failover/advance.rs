@@ -161,6 +161,13 @@ impl Watch {
         let (cause, earlier) = (self.cause(source, remote, &open), self.hold);
         let hold = match cause {
             None => earlier,
+            // An unload alone does not outweigh a consumer that has worked at the source since that read.
+            Some(Cause::Unknown)
+                if remote_use == Use::Read
+                    && self.source.is_some_and(|it| it.was_consumed_after(remote.flow_ms)) =>
+            {
+                earlier
+            }
             // A consumer that works at the source outweighs two doubts.
             Some(Cause::Consumer) => {
                 earlier.filter(|it| it.cause == Cause::NoConsumer || remote_use == Use::Consumed)
@@ -229,6 +236,10 @@ impl Watch {
 }
 
 impl Counters {
+    const fn was_consumed_after(&self, time_ms: u64) -> bool {
+        self.advanced_ms > time_ms && self.delivered > 0 && self.expired == 0
+    }
+
     const fn continue_from(&self, earlier: &Self) -> bool {
         self.advanced_ms >= earlier.advanced_ms
             && self.expired >= earlier.expired
