@@ -408,7 +408,8 @@ impl Judge<'_> {
         match Shortfall::of(&cost) {
             Some(Shortfall::Acknowledged(would_skip)) => {
                 let detail = format!(
-                    "{lost}, and has acknowledged {would_skip} of them; unless its consumer has moved, \
+                    "the remote would not deliver up to {would_lose} entries of its backlog, and has \
+                     acknowledged up to {would_skip} of them; unless its consumer has moved, \
                      reset it there to the earliest message, and unload the topic"
                 );
                 self.add(

@@ -174,7 +174,7 @@ impl<'a> Follower<'a> {
         for cost in self.subscriptions.failover(&results, cursor.place()).await? {
             if let Some(Shortfall::Acknowledged(entries)) = Shortfall::of(&cost) {
                 return Ok(Some(format!(
-                    "the remote's subscription {} has acknowledged {entries} entries that the source's has not; \
+                    "the remote's subscription {} has acknowledged up to {entries} entries that the source's has not; \
                      run georepl failover if its consumer has moved, and otherwise reset it at the remote to the earliest message, and unload the topic there",
                     cost.subscription
                 )));
