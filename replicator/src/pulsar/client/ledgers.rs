@@ -44,6 +44,11 @@ impl Ledgers {
         self.0.iter().any(|end| end.ledger == place.ledger && place <= *end)
     }
 
+    /// Whether the last entry of an `earlier` list is gone, although it was not trimmed.
+    pub(crate) fn has_lost_end_of(&self, earlier: &Self) -> bool {
+        earlier.last().map(Place::after).is_some_and(|end| self.retains(end) && !self.has(end))
+    }
+
     /// The place after a listed ledger's last entry.
     pub(crate) fn end_of(&self, ledger: LedgerId) -> Option<Place> {
         self.0.binary_search_by_key(&ledger, |end| end.ledger).ok().map(|index| self.0[index])
@@ -113,6 +118,16 @@ mod tests {
 
     fn place(ledger: u64, entries: u64) -> Place {
         Place { ledger: LedgerId(ledger), entries }
+    }
+
+    #[test]
+    fn shorter_or_missing_ledger_is_a_loss_and_a_trimmed_or_empty_one_is_not() {
+        let earlier = Ledgers::new(vec![place(3, 2), place(5, 4), place(6, 0)]);
+        let has_lost = |ends: &[Place]| Ledgers::new(ends.into()).has_lost_end_of(&earlier);
+        assert!(has_lost(&[place(3, 2), place(5, 3)]));
+        assert!(has_lost(&[place(3, 2), place(7, 9)]));
+        assert!(!has_lost(&[place(5, 4), place(7, 1)]));
+        assert!(!has_lost(&[place(7, 0)]));
     }
 
     #[test]

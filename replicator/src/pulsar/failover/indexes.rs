@@ -29,6 +29,11 @@ impl Indexes {
         self.receipts.wait_for(remote.last()).await;
     }
 
+    /// Whether the remote has reused a position since the last call.
+    pub(super) fn take_contradiction(&self) -> bool {
+        std::mem::take(&mut self.receipts.index.lock().was_contradicted)
+    }
+
     pub(super) fn after_scans(
         &mut self,
         machines: &BTreeMap<String, Machine>,

@@ -458,8 +458,17 @@ impl SubscriptionSync {
         Box::pin(self.remote.cluster.require_admin(&self.remote.name)).await?;
         let (view, stats) =
             Box::pin(RemoteView::read(&self.remote.using(reading), &self.sender)).await?;
-        self.latest = Some(view);
         let InternalStats { ledgers, mut cursors, horizon, .. } = stats;
+        if let Some(indexes) = &mut self.indexes {
+            indexes.before_scans(&positions.ledgers, &ledgers).await;
+        }
+        // A remote that was restored from a snapshot lacks copies that the machines know, and reuses their positions.
+        let earlier = self.latest.replace(view);
+        if self.indexes.as_ref().is_some_and(Indexes::take_contradiction)
+            || earlier.is_some_and(|it| ledgers.has_lost_end_of(&it.ledgers))
+        {
+            self.machines.clear();
+        }
         let horizons = (positions.horizon, horizon);
         if !self.purpose.is_cutover {
             Box::pin(self.find_ended(positions, synced, &cursors)).await?;
@@ -482,9 +491,6 @@ impl SubscriptionSync {
         }
         if self.created_ms.is_none() && ledgers.last().is_some() {
             self.created_ms = Some(self.remote.created_ms().await?);
-        }
-        if let Some(indexes) = &mut self.indexes {
-            indexes.before_scans(&positions.ledgers, &ledgers).await;
         }
         let mut scans = Scans {
             back: self.custody(positions).reversed(),

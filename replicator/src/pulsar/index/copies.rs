@@ -26,6 +26,8 @@ pub struct CopyIndex {
     pub(crate) last_batch: Option<Position>,
     /// The entries that were added since the last checkpoint.
     unsaved: u64,
+    /// The remote has had two different entries at one position.
+    pub(crate) was_contradicted: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -46,6 +48,7 @@ impl CopyIndex {
                 }
                 Some(_) => {
                     self.runs.remove(&key);
+                    self.was_contradicted = true;
                     self.doubt();
                 }
                 None if copy.is_some_and(|copy| known.run.append(copy)) => {
@@ -139,6 +142,7 @@ mod tests {
             let mut index = index.clone();
             index.record(at(7, 0), read, false);
             assert_eq!(entries(&index, at(7, 9)), expected);
+            assert_eq!(index.was_contradicted, expected != Some(5));
         }
     }
 }

@@ -1,6 +1,8 @@
 //! A replication does not read again what its replicator has seen.
 
-use super::super::SHARED;
+use std::process::Command;
+
+use super::super::{Clusters, SHARED};
 use super::{Route, fail_after_expiry};
 
 #[test]
@@ -159,4 +161,45 @@ fn cutover_reads_the_stats_and_the_entries_of_a_short_backlog_once() {
     let east = route.east.trim_start_matches("pulsar://").split_once('?').unwrap().0;
     let readers = log.lines().filter(|it| it.contains(east) && it.contains("georepl-reader"));
     assert!((PARTITIONS..2 * PARTITIONS).contains(&readers.count()), "{log}");
+}
+
+#[test]
+#[ignore = "slow: .ci/full servers"]
+fn remote_from_a_snapshot_keeps_the_copies_at_its_reused_positions() {
+    let clusters = Clusters::up("");
+    let route = Route::new(&clusters);
+    let topic = route.topic("t");
+    let restart_east_after = |script: &str| {
+        clusters.servers.run(&["stop", "east"]);
+        let mut shell = Command::new("sh");
+        shell.args(["-ec", script]).current_dir(clusters.servers.path("cluster/east"));
+        assert!(shell.status().unwrap().success());
+        clusters.servers.run(&["start", "east"]);
+    };
+    let until_east_has = |wanted: fn(u64) -> bool| {
+        clusters.java_until(format!("admin east stats {topic}"), |it| {
+            it["subscriptions"]["app"]["msgBacklog"].as_u64().is_some_and(wanted)
+        });
+    };
+    route.admin(format!("subscribe {topic} app"));
+    route.produce(&topic, 0..10);
+    let follow = route.line("replicate", &format!("{topic} --subscriptions --follow"));
+    let _following = route.shell.spawn(&follow);
+    until_east_has(|backlog| backlog == 10);
+
+    restart_east_after("mkdir snapshot; cp -a bookie zookeeper snapshot");
+    route.produce(&topic, 10..30);
+    until_east_has(|backlog| backlog == 30);
+    // This shows that a sync has seen the copies, and moves no cursor.
+    route.admin(format!("subscribe {topic} later"));
+    clusters.java_until(format!("admin east stats {topic}"), |it| {
+        it["subscriptions"]["later"].is_object()
+    });
+
+    restart_east_after("rm -r bookie zookeeper; mv snapshot/* .");
+    route.produce(&topic, 30..60);
+    until_east_has(|backlog| backlog == 40);
+    route.consume(&topic, "app --count 30");
+    until_east_has(|backlog| backlog < 40);
+    assert_eq!(route.backlog_in_east(&topic, "app"), Vec::from_iter(30..60));
 }
