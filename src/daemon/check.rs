@@ -11,20 +11,20 @@ use x509_parser::prelude::{ASN1Time, GeneralName, X509Certificate};
 
 use super::certificates::{self, Configured};
 use super::resources::EXPIRY_WARNING;
-use super::settings::Settings;
+use super::settings::{Settings, SettingsFile};
 use crate::config::file::Config;
 use crate::config::{Location, Remote, full_pattern, is_unused};
 use crate::control::say;
 
 /// Validates the file and its secrets, warns of what is doubtful, and returns a summary.
-pub(crate) fn check(path: &Path) -> Result<String, Error> {
-    let settings = Settings::load(path)?;
+pub(crate) fn check(file: SettingsFile<'_>) -> Result<String, Error> {
+    let settings = Settings::load(file)?;
     warnings(&settings)?.iter().for_each(|it| say(format_args!("warning: {it}")));
     let config = settings.config;
     let count = |count, noun| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
     let (remotes, rules) =
         (count(config.remotes.len(), "remote"), count(config.rules.len(), "rule"));
-    Ok(format!("{} is valid: region {}, {remotes}, {rules}", path.display(), config.region.0))
+    Ok(format!("{} is valid: region {}, {remotes}, {rules}", file.path.display(), config.region.0))
 }
 
 /// Fails for what cannot work.

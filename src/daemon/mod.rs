@@ -14,8 +14,6 @@ mod service;
 mod settings;
 mod stalls;
 
-use std::path::Path;
-
 use georepl::Error;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
@@ -25,15 +23,19 @@ use self::host::ReloadRequest;
 use self::logging::Log;
 use self::service::Service;
 use self::settings::Settings;
+pub(crate) use self::settings::SettingsFile;
 use crate::config::daemon_directory;
 use crate::control::{Failure, become_owner};
 use crate::http::{Server, install_recorder};
 
 /// Runs until `shutdown` completes.
-pub(crate) async fn run(path: &Path, shutdown: impl Future<Output = ()>) -> Result<(), Failure> {
+pub(crate) async fn run(
+    file: SettingsFile<'_>,
+    shutdown: impl Future<Output = ()>,
+) -> Result<(), Failure> {
     // Without a handler, SIGHUP would end the process.
     let mut hangup = signal(SignalKind::hangup()).map_err(Failure::failed)?;
-    let settings = Settings::load(path)?;
+    let settings = Settings::load(file)?;
     let log = Log::start(settings.config.log.format, logging::filter(&settings.config)?);
     let http = serve_http(&settings).await?;
     let mut shutdown = std::pin::pin!(shutdown);
@@ -43,11 +45,13 @@ pub(crate) async fn run(path: &Path, shutdown: impl Future<Output = ()>) -> Resu
     };
     let (reloads, requests) = mpsc::channel(1);
     let mut service = Service::new(settings, log, owner.clone(), http, reloads);
-    if let Err(failure) = owner.serve_reloads(service.reloader(path), &daemon_directory(path)) {
+    if let Err(failure) =
+        owner.serve_reloads(service.reloader(file.path), &daemon_directory(file.path))
+    {
         tracing::warn!("georepl reload cannot reach this process, so use SIGHUP: {failure}");
     }
     let failure = tokio::select! {
-        error = Box::pin(serve(&mut service, path, &mut hangup, requests)) => Some(error.into()),
+        error = Box::pin(serve(&mut service, file, &mut hangup, requests)) => Some(error.into()),
         misplaced = owner.misplaced() => Some(misplaced),
         () = &mut shutdown => None,
     };
@@ -80,7 +84,7 @@ async fn serve_http(settings: &Settings) -> Result<Option<Server>, Error> {
 /// Starts the service, and reloads it on request. Returns only if the start fails.
 async fn serve(
     service: &mut Service,
-    path: &Path,
+    file: SettingsFile<'_>,
     hangup: &mut Signal,
     mut requests: mpsc::Receiver<ReloadRequest>,
 ) -> Error {
@@ -92,7 +96,7 @@ async fn serve(
             _ = hangup.recv() => None,
             request = requests.recv() => request,
         };
-        let result = service.reload(path).await;
+        let result = service.reload(file).await;
         if let Some(request) = request {
             // The client may have left.
             let _ = request.send(result);

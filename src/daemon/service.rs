@@ -17,7 +17,7 @@ use super::host::{DaemonHost, ReloadRequest};
 use super::logging::{self, Log};
 use super::recovery::Recovery;
 use super::rules::Remotes;
-use super::settings::Settings;
+use super::settings::{Settings, SettingsFile};
 use super::stalls;
 use crate::config::Location;
 use crate::control::{Failure, Owner, Reloader};
@@ -130,8 +130,8 @@ impl Service {
     }
 
     /// Reads the file again. After an error the running configuration stays in force.
-    pub(super) async fn reload(&mut self, path: &Path) -> Result<(), Error> {
-        let result = self.replace_settings(path).await;
+    pub(super) async fn reload(&mut self, file: SettingsFile<'_>) -> Result<(), Error> {
+        let result = self.replace_settings(file).await;
         match &result {
             Ok(Applied { started, stopped, restarted, .. }) => {
                 tracing::info!(started, stopped, restarted, "reloaded the configuration");
@@ -144,8 +144,8 @@ impl Service {
         result
     }
 
-    async fn replace_settings(&mut self, path: &Path) -> Result<Applied, Error> {
-        let settings = Settings::load(path)?;
+    async fn replace_settings(&mut self, file: SettingsFile<'_>) -> Result<Applied, Error> {
+        let settings = Settings::load(file)?;
         settings.check_reload_of(&self.settings)?;
         // A remote that was already configured must not prevent other changes.
         for added in settings.config.addresses() {

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use georepl::cursor::EntryCache;
+use georepl::manager::Shard;
 use georepl::peer::{Access, ListenerConfig, PeerTls};
 use georepl::replicator::MemoryBudget;
 use georepl::storage::DurableConfig;
@@ -19,6 +20,13 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
 const ENTRY_CACHE_BYTES: u64 = 32 << 20;
 
+/// A configuration file, with what the command line adds to it.
+#[derive(Clone, Copy)]
+pub(crate) struct SettingsFile<'a> {
+    pub(crate) path: &'a Path,
+    pub(crate) shard: Option<Shard>,
+}
+
 /// A valid configuration.
 pub(super) struct Settings {
     pub(super) config: Config,
@@ -28,8 +36,8 @@ pub(super) struct Settings {
 }
 
 impl Settings {
-    pub(super) fn load(path: &Path) -> Result<Self, Error> {
-        Self::new(Config::read(path)?)
+    pub(super) fn load(SettingsFile { path, shard }: SettingsFile<'_>) -> Result<Self, Error> {
+        Self::new(Config::read(path)?.with_shard(shard)?)
     }
 
     pub(super) fn new(config: Config) -> Result<Self, Error> {

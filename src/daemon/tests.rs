@@ -1,5 +1,6 @@
 //! Validation of the configuration file.
 
+use std::path::Path;
 use std::time::Duration;
 
 use super::*;

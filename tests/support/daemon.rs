@@ -55,8 +55,16 @@ impl Daemon {
     pub fn start(binary: &str, directory: &Path, config: &str) -> Self {
         fs::create_dir_all(directory).expect("the directory is writable");
         fs::write(directory.join("georepl.toml"), config).expect("the directory is writable");
+        Self::start_with(binary, directory, &[])
+    }
+
+    /// As [`start`](Self::start), with further flags and the `georepl.toml` that is there.
+    ///
+    /// # Panics
+    /// If it does not start.
+    pub fn start_with(binary: &str, directory: &Path, flags: &[&str]) -> Self {
         let mut command = Command::new(binary);
-        command.args(["run", "--config", "georepl.toml"]).current_dir(directory);
+        command.args(["run", "--config", "georepl.toml"]).args(flags).current_dir(directory);
         command
             .env_remove("RUST_LOG")
             .env("GEOREPL_TEST_TOKEN", TOKEN)

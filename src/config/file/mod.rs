@@ -205,6 +205,19 @@ impl Config {
         Ok(Self { region: Text(region.map_err(|why| config.error(key, why))?), ..config })
     }
 
+    /// Adds the shard of the command line, if that has one.
+    pub(crate) fn with_shard(mut self, shard: Option<Shard>) -> Result<Self, Error> {
+        let Some(shard) = shard else { return Ok(self) };
+        if self.shard.is_some() {
+            return Err(self.error("shard", "--ordinal chooses the shard; remove this key"));
+        }
+        let Location::Pulsar(source) = &mut self.region.0 else {
+            return Err(self.error("region", "--ordinal needs a Pulsar cluster as the source"));
+        };
+        source.reading.shard = Some(shard);
+        Ok(self)
+    }
+
     /// The remotes and then the region, each with its name in metrics and errors.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = (String, Remote)> {
         let source = match &self.region.0 {

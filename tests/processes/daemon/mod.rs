@@ -5,6 +5,7 @@ mod deploy;
 mod lifecycle;
 mod mesh;
 mod offline;
+mod pod;
 mod reasons;
 mod reports;
 mod restart;

@@ -187,11 +187,15 @@ fn shards_divide_the_partitions_and_status_names_a_missing_one() {
     let partitions = Vec::from_iter((0..4).map(|index| format!("{root}-partition-{index}")));
     partitions.iter().for_each(|it| route.fill("west", it, 0..200));
     let config = format!(
-        "source = '{west}'\nshard = '1/2'\nfrom_bookies = '{}'\n{HTTP}[remote.east]\nurl = '{east}'\n\
+        "source = '{west}'\nfrom_bookies = '{}'\n{HTTP}[remote.east]\nurl = '{east}'\n\
          [[rule]]\nmatch = '{namespace}/*'\nto = 'east'\n",
         route.bookies("WEST")
     );
-    let daemon = Daemon::start(env!("CARGO_BIN_EXE_georepl"), &shell.0.path().join("d"), &config);
+    std::fs::write(shell.0.path().join("georepl.toml"), config).unwrap();
+    let first = ["--shards", "2", "--ordinal", "georepl-0"];
+    let daemon = Daemon::start_with(env!("CARGO_BIN_EXE_georepl"), shell.0.path(), &first);
+    // The shard of the command line outlasts a reload.
+    daemon.http().send("POST /v1/reload").json();
     let until_unowned = |count: usize| {
         until("the owners", || {
             let status = shell.report(&format!("status --region {west} {root}"));
