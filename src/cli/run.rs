@@ -17,5 +17,5 @@ pub(super) async fn run(args: &RunArgs) -> Result<(), Failure> {
     }
     let mut interrupt = Interrupt::listen()
         .map_err(|error| Failure::failed(format!("cannot install signal handlers: {error}")))?;
-    Box::pin(daemon::run(file, interrupt.wait())).await
+    Box::pin(daemon::run(file, args.watch, interrupt.wait())).await
 }

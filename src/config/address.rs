@@ -111,6 +111,10 @@ impl SecretOptions {
         self.0.get(name)
     }
 
+    pub(super) fn references(&self) -> Vec<Reference> {
+        self.0.values().cloned().collect()
+    }
+
     /// The options that refer to certificates, each with its private key.
     pub(super) fn certificates(&self) -> Vec<(&'static str, &Reference, Option<&Reference>)> {
         let key = |name: &str| self.0.get(&*format!("{}key", name.strip_suffix("cert")?));

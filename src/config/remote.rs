@@ -75,6 +75,15 @@ impl Remote {
         }
     }
 
+    /// The secrets that each connection reads again. The clients of a region keep theirs.
+    pub(crate) fn rotating_secrets(&self) -> Vec<Reference> {
+        match self {
+            Self::Pulsar(to) => to.secrets.references(),
+            Self::Peer(to) => to.secrets.references(),
+            Self::Region(_) => Vec::new(),
+        }
+    }
+
     pub(crate) fn has_admin(&self) -> bool {
         matches!(self, Self::Pulsar(to) if to.has_admin())
     }

@@ -13,7 +13,9 @@ mod rules;
 mod service;
 mod settings;
 mod stalls;
+mod watch;
 
+use futures::future::OptionFuture;
 use georepl::Error;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
@@ -24,6 +26,7 @@ use self::logging::Log;
 use self::service::Service;
 use self::settings::Settings;
 pub(crate) use self::settings::SettingsFile;
+use self::watch::Watch;
 use crate::config::daemon_directory;
 use crate::control::{Failure, become_owner};
 use crate::http::{Server, install_recorder};
@@ -31,10 +34,12 @@ use crate::http::{Server, install_recorder};
 /// Runs until `shutdown` completes.
 pub(crate) async fn run(
     file: SettingsFile<'_>,
+    is_watched: bool,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), Failure> {
     // Without a handler, SIGHUP would end the process.
     let mut hangup = signal(SignalKind::hangup()).map_err(Failure::failed)?;
+    let watch = is_watched.then(|| Watch::new(file.path));
     let settings = Settings::load(file)?;
     let log = Log::start(settings.config.log.format, logging::filter(&settings.config)?);
     let http = serve_http(&settings).await?;
@@ -51,7 +56,7 @@ pub(crate) async fn run(
         tracing::warn!("georepl reload cannot reach this process, so use SIGHUP: {failure}");
     }
     let failure = tokio::select! {
-        error = Box::pin(serve(&mut service, file, &mut hangup, requests)) => Some(error.into()),
+        error = Box::pin(serve(&mut service, file, &mut hangup, watch, requests)) => Some(error.into()),
         misplaced = owner.misplaced() => Some(misplaced),
         () = &mut shutdown => None,
     };
@@ -86,6 +91,7 @@ async fn serve(
     service: &mut Service,
     file: SettingsFile<'_>,
     hangup: &mut Signal,
+    mut watch: Option<Watch>,
     mut requests: mpsc::Receiver<ReloadRequest>,
 ) -> Error {
     if let Err(error) = service.start().await {
@@ -95,6 +101,10 @@ async fn serve(
         let request = tokio::select! {
             _ = hangup.recv() => None,
             request = requests.recv() => request,
+            Some(files) = OptionFuture::from(watch.as_mut().map(Watch::changed)) => {
+                tracing::info!(?files, "watched files have changed");
+                None
+            }
         };
         let result = service.reload(file).await;
         if let Some(request) = request {

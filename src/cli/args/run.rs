@@ -12,7 +12,7 @@ use crate::control::{Exit, Failure};
 pub(super) const EXAMPLES: &str = r#"Examples:
   georepl run --config georepl.toml --check
   georepl run --config georepl.toml
-  georepl run --config georepl.toml --shards 3 --ordinal "$HOSTNAME"
+  georepl run --config georepl.toml --watch --shards 3 --ordinal "$HOSTNAME"
 
 A minimal file:
   region = "data/west"
@@ -32,6 +32,9 @@ pub(crate) struct RunArgs {
     /// Validate the file and the secrets and certificates that it refers to, and exit
     #[arg(long)]
     pub(crate) check: bool,
+    /// Reload when the file or one of its secret files changes
+    #[arg(long)]
+    pub(crate) watch: bool,
     /// Divide a Pulsar source among N daemons with the same file, instead of its key `shard`
     #[arg(long, value_name = "N", requires = "ordinal")]
     shards: Option<NonZeroU32>,

@@ -6,7 +6,7 @@ mod values;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::num::{NonZeroU32, NonZeroU64, NonZeroUsize};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use georepl::Error;
@@ -227,6 +227,20 @@ impl Config {
         let remotes =
             self.remotes.iter().map(|(name, it)| (format!("remote.{name}"), it.url.0.clone()));
         remotes.chain([source])
+    }
+
+    /// The secret files whose replacement takes effect without a restart.
+    pub(crate) fn replaceable_secrets(&self) -> impl Iterator<Item = PathBuf> {
+        let http = self.http.iter();
+        let http = http
+            .flat_map(|it| [&it.cert, &it.key, &it.token, &it.message_token, &it.monitor_token]);
+        let listener = self.listener.iter().flat_map(|it| [&it.ca, &it.cert, &it.key]);
+        let own = http.chain(listener).flatten().map(|it| it.0.clone());
+        let of_addresses = self.addresses().flat_map(|(_, address)| address.rotating_secrets());
+        own.chain(of_addresses).filter_map(|reference| match reference {
+            Reference::File(path) => Some(path),
+            Reference::Environment(_) => None,
+        })
     }
 
     /// An error that names the file, the key and its line.

@@ -1,8 +1,13 @@
-//! What a Kubernetes pod needs: a shard from its ordinal.
+//! What a Kubernetes pod needs: a shard from its ordinal, and a reload when its volumes are swapped.
 
 use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::PathBuf;
 
-use crate::{BINARY, Site, assert_ok, run, stderr};
+use georepl_tests::daemon::{Daemon, TOKEN, until};
+
+use super::{config, to_east};
+use crate::{BINARY, Site, assert_ok, lines, run, stderr};
 
 #[test]
 fn ordinal_that_names_no_shard_is_refused() {
@@ -35,4 +40,75 @@ fn ordinal_that_names_no_shard_is_refused() {
             "{flags}: {output:?}"
         );
     }
+}
+
+/// A directory as the kubelet writes it: each file is a link through `..data`, which it swaps.
+struct Volume {
+    directory: PathBuf,
+    versions: u32,
+}
+
+impl Volume {
+    fn swap(&mut self, files: &[(&str, &str)]) {
+        self.versions += 1;
+        let version = format!("..{}", self.versions);
+        fs::create_dir_all(self.directory.join(&version)).expect("the directory is writable");
+        for (name, text) in files {
+            fs::write(self.directory.join(&version).join(name), text).expect("it is writable");
+            // An earlier version may have had it.
+            let _ = symlink(format!("..data/{name}"), self.directory.join(name));
+        }
+        let [new, data] = ["..new", "..data"].map(|name| self.directory.join(name));
+        symlink(version, &new).expect("the directory is writable");
+        fs::rename(new, data).expect("the directory is writable");
+    }
+}
+
+#[test]
+fn watch_applies_swapped_files_and_keeps_the_old_ones_after_bad_ones() {
+    let site = Site::new();
+    let east = site.east();
+    let file = |pattern| {
+        config("west", &to_east(east.listener(), pattern)) + "monitor_token = 'file:monitor'\n"
+    };
+    let mut volume = Volume { directory: site.beside("west"), versions: 0 };
+    volume.swap(&[("georepl.toml", &file("orders")), ("monitor", "first")]);
+    let west = Daemon::start_with(BINARY, &volume.directory, &["--watch"]);
+    let reloads = || Vec::from_iter(west.log().into_iter().filter(|it| it.contains("reload")));
+    let mut swap = |files: &[(&str, &str)]| {
+        let before = reloads().len();
+        volume.swap(files);
+        until("the reload", || reloads().get(before).cloned())
+    };
+    let accepted = || {
+        let is_accepted =
+            |token: &&str| west.http().token(token).send("GET /metrics").status == 200;
+        ["first", "second"].into_iter().find(is_accepted)
+    };
+    let has_warning = |cause| {
+        let overview = west.http().token(TOKEN).send("GET /v1/overview").json();
+        overview["warnings"].to_string().contains(cause)
+    };
+    west.publish("payments", &lines(0..5));
+
+    swap(&[("georepl.toml", &file("orders")), ("monitor", "second")]);
+    assert_eq!(accepted(), Some("second"));
+
+    let (all, typo) = (file("*"), file("*") + "typo = 1");
+    for (files, cause) in [
+        (&[("georepl.toml", &*typo), ("monitor", "first")][..], "http.typo: unknown key"),
+        (&[("georepl.toml", &all), ("monitor", "")], "the token is empty"),
+        (&[("monitor", "first")], "cannot read georepl.toml"),
+        (&[("georepl.toml", &all)], "cannot read the token"),
+    ] {
+        let result = swap(files);
+        assert!(result.contains("changed nothing") && result.contains(cause), "{result}");
+        until("the warning", || has_warning(cause).then_some(()));
+        assert_eq!((accepted(), east.read("payments", 0)), (Some("second"), vec![]));
+    }
+
+    // The secret arrives after the configuration that names it.
+    swap(&[("georepl.toml", &all), ("monitor", "first")]);
+    assert_eq!((accepted(), east.read("payments", 5)), (Some("first"), lines(0..5)));
+    assert_eq!(reloads().len(), 6);
 }
