@@ -1,0 +1,13 @@
+{{- if not .Values.http.tokenSecret.name }}
+{{- $name := include "georepl.tokenSecret" . }}
+{{- $key := .Values.http.tokenSecret.key }}
+{{- $installed := lookup "v1" "Secret" .Release.Namespace $name }}
+apiVersion: v1
+kind: Secret
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace }}
+  labels: {{- include "georepl.labels" . | nindent 4 }}
+data:
+  {{ $key | quote }}: {{ dig "data" $key (randAlphaNum 40 | b64enc) $installed | quote }}
+{{- end }}

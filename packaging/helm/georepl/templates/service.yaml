@@ -1,0 +1,13 @@
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "georepl.name" . }}
+  namespace: {{ .Release.Namespace }}
+  labels: {{- include "georepl.labels" . | nindent 4 }}
+spec:
+  clusterIP: None
+  # The status page and the metrics say why a pod is not ready.
+  publishNotReadyAddresses: true
+  selector: {{- include "georepl.selector" . | nindent 4 }}
+  ports:
+    - {name: http, port: {{ .Values.http.port }}, targetPort: http}

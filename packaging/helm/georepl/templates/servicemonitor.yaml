@@ -1,0 +1,24 @@
+{{- if .Values.serviceMonitor.enabled }}
+apiVersion: monitoring.coreos.com/v1
+kind: ServiceMonitor
+metadata:
+  name: {{ include "georepl.name" . }}
+  namespace: {{ .Release.Namespace }}
+  labels: {{- merge (include "georepl.labels" . | fromYaml) .Values.serviceMonitor.labels | toYaml | nindent 4 }}
+spec:
+  # The alerts expect the job georepl.
+  jobLabel: app.kubernetes.io/name
+  selector:
+    matchLabels: {{- include "georepl.selector" . | nindent 6 }}
+  endpoints:
+    - port: http
+      scheme: {{ ternary "http" "https" (empty .Values.http.certificateSecret.name) }}
+      interval: {{ .Values.serviceMonitor.interval }}
+      authorization:
+        credentials:
+          name: {{ include "georepl.tokenSecret" . | quote }}
+          key: {{ .Values.http.tokenSecret.key | quote }}
+      {{- with .Values.serviceMonitor.tlsConfig }}
+      tlsConfig: {{- toYaml . | nindent 8 }}
+      {{- end }}
+{{- end }}

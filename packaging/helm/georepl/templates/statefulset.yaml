@@ -1,0 +1,85 @@
+{{- $name := include "georepl.name" . }}
+{{- $scheme := ternary "HTTP" "HTTPS" (empty .Values.http.certificateSecret.name) }}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace }}
+  labels: {{- include "georepl.labels" . | nindent 4 }}
+spec:
+  serviceName: {{ $name }}
+  replicas: {{ int .Values.shards }}
+  # The shards are independent. With OrderedReady, a rollback would wait for the broken pod forever.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels: {{- include "georepl.selector" . | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- merge (include "georepl.labels" . | fromYaml) .Values.podLabels | toYaml | nindent 8 }}
+      annotations:
+        # A reload could apply most changes, but only a restart lets a bad one fail the upgrade.
+        checksum/config: {{ include "georepl.config" . | sha256sum | quote }}
+        kubectl.kubernetes.io/default-container: georepl
+        {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
+    spec:
+      automountServiceAccountToken: false
+      # Their variables would start with GEOREPL_.
+      enableServiceLinks: false
+      # The daemon's shutdown takes at most 30 s.
+      terminationGracePeriodSeconds: 45
+      securityContext: {{- toYaml .Values.podSecurityContext | nindent 8 }}
+      {{- range $key := list "imagePullSecrets" "nodeSelector" "tolerations" "affinity" "topologySpreadConstraints" "priorityClassName" "serviceAccountName" }}
+      {{- with get $.Values $key }}{{ dict $key . | toYaml | nindent 6 }}{{ end }}
+      {{- end }}
+      containers:
+        - name: georepl
+          image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          args: [run, --watch, --shards, {{ int .Values.shards | quote }}, --ordinal, $(POD_NAME)]
+          env:
+            # Commands in `kubectl exec` take the clusters from it too.
+            - {name: GEOREPL_CONFIG, value: /etc/georepl/georepl.toml}
+            - name: POD_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+          ports:
+            - {name: http, containerPort: {{ .Values.http.port }}}
+          livenessProbe:
+            httpGet: {path: /healthz, port: http, scheme: {{ $scheme }}}
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /readyz, port: http, scheme: {{ $scheme }}}
+            periodSeconds: 5
+            timeoutSeconds: 5
+          resources: {{- toYaml .Values.resources | nindent 12 }}
+          securityContext: {{- toYaml .Values.securityContext | nindent 12 }}
+          terminationMessagePolicy: FallbackToLogsOnError
+          volumeMounts:
+            - {name: config, mountPath: /etc/georepl, readOnly: true}
+            # It has the control socket.
+            - {name: tmp, mountPath: /tmp}
+            {{- with .Values.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
+      volumes:
+        - name: config
+          projected:
+            defaultMode: 288 # 0440
+            sources:
+              - configMap: {name: {{ $name }}}
+              - secret:
+                  name: {{ include "georepl.tokenSecret" . | quote }}
+                  items: [{key: {{ .Values.http.tokenSecret.key | quote }}, path: http-token}]
+              {{- with .Values.http.certificateSecret.name }}
+              - secret:
+                  name: {{ quote . }}
+                  items: [{key: tls.crt, path: http-cert}, {key: tls.key, path: http-key}]
+              {{- end }}
+              {{- range $side := list "source" "remote" }}
+              {{- range $option, $secret := get $.Values $side | include "georepl.clusterSecrets" | fromYaml }}
+              - secret:
+                  name: {{ quote $secret.name }}
+                  items: [{key: {{ quote $secret.key }}, path: {{ $side }}-{{ $option }}}]
+              {{- end }}
+              {{- end }}
+        - name: tmp
+          emptyDir: {medium: Memory, sizeLimit: 1Mi}
+        {{- with .Values.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}

@@ -1,0 +1,114 @@
+# Set source.address, remote.address and match. docs/operations/kubernetes.md is the guide, and
+# docs/reference/configuration.md describes the replication's settings.
+
+source:
+  # Such as pulsar://west:6650?admin=http://west:8080#west
+  address: ""
+  # Existing Secrets in the release's namespace. A replaced value takes effect without a restart.
+  tokenSecret: {name: "", key: token}
+  # Without it, TLS uses the image's public CA certificates.
+  caSecret: {name: "", key: ca.crt}
+  # Of the type kubernetes.io/tls.
+  clientCertificateSecret: {name: ""}
+  # Pulsar's OAuth2 key file. The address needs oauth2-issuer.
+  oauth2Secret: {name: "", key: credentials.json}
+  # Reads closed ledgers from the bookies, such as zk://west:2181/ledgers.
+  fromBookies: ""
+
+remote:
+  # Such as pulsar://east:6650?admin=http://east:8080#east
+  address: ""
+  tokenSecret: {name: "", key: token}
+  caSecret: {name: "", key: ca.crt}
+  clientCertificateSecret: {name: ""}
+  oauth2Secret: {name: "", key: credentials.json}
+  # Globs for the subscriptions whose positions are carried.
+  subscriptions: ["*"]
+  # Copies namespaces, policies and properties.
+  policies: true
+  # With the policies, also copies grants and tenant admin roles.
+  permissions: true
+  # Other names at the remote, such as shop/eu=store/europe.
+  map: []
+  # The rates of each shard, such as 50MiB and 10000. The defaults are unlimited.
+  bytesPerSecond: ""
+  messagesPerSecond: 0
+
+# Topic patterns, such as shop/*.
+match: []
+except: []
+# Where a new replication starts: earliest, latest, replicator or an RFC 3339 time.
+start: earliest
+# Also sends the messages that the source has received from other clusters.
+forward: false
+# If false, the pods replicate nothing and only serve `kubectl exec`. The source keeps the backlog.
+replicate: true
+
+# The number of pods, which divide the partitions.
+shards: 1
+
+image:
+  repository: georepl
+  # The default is the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+imagePullSecrets: []
+
+resources:
+  requests: {cpu: 250m}
+  limits: {memory: 1Gi}
+# Entries in flight, such as 128MiB. The default is a quarter of the memory limit, which leaves room
+# for the allocator and for a cut-over in the same pod.
+memoryBudget: ""
+
+log:
+  format: json
+  # Such as info. The default is warnings and the daemon's events.
+  level: ""
+
+# The status page, the metrics and the probes.
+http:
+  # Use "[::]" in an IPv6 cluster.
+  host: 0.0.0.0
+  port: 7680
+  # The monitoring token, of at least 16 characters. Without a name, the chart generates one, and
+  # `helm template` generates another each time.
+  tokenSecret: {name: "", key: token}
+  # Of the type kubernetes.io/tls. It turns HTTPS on.
+  certificateSecret: {name: ""}
+
+# These two need the Prometheus Operator. Its Prometheus usually selects them by a label.
+serviceMonitor:
+  enabled: false
+  labels: {}
+  interval: 30s
+  tlsConfig: {}
+prometheusRule:
+  enabled: false
+  labels: {}
+  # GeoreplLagHigh fires above this lag. Set it to your recovery point objective.
+  lagSeconds: 300
+
+# With securityContext, it meets the restricted Pod Security Standard. On OpenShift, set the three IDs to null.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  seccompProfile: {type: RuntimeDefault}
+securityContext:
+  readOnlyRootFilesystem: true
+  allowPrivilegeEscalation: false
+  capabilities: {drop: [ALL]}
+
+podAnnotations: {}
+podLabels: {}
+nodeSelector: {}
+tolerations: []
+affinity: {}
+topologySpreadConstraints: []
+priorityClassName: ""
+serviceAccountName: ""
+# For other secrets, which an address names as file:PATH.
+extraVolumes: []
+extraVolumeMounts: []
