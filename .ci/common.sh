@@ -26,6 +26,18 @@ python_tool() {
     "$directory/bin/$program" "$@"
 }
 
+# Installs packages of conda-forge if the program is missing, and puts them last on PATH.
+require_conda() {
+    local program=$1 prefix
+    shift
+    command -v "$program" >/dev/null && return
+    prefix=$(realpath -m "${CARGO_TARGET_DIR:-target}/conda-tools/$program")
+    [ -x "$prefix/bin/$program" ] ||
+        micromamba create -q -y -p "$prefix" --override-channels -c conda-forge "$@" >/dev/null ||
+        { echo "$program is missing; install it or micromamba" >&2; return 1; }
+    PATH=$PATH:$prefix/bin
+}
+
 # On a full disk the bookies become read-only, and each test with real servers waits for its timeout.
 require_disk_space() {
     local directory free
