@@ -49,11 +49,13 @@
 //!
 //! # Features
 //!
-//! All are on by default.
+//! All but `zookeeper-tls` are on by default.
 //!
 //! - `peer`: replication between processes over TCP.
 //! - `pulsar`: Apache Pulsar as a source and as a remote.
 //! - `zookeeper`: regions on Apache BookKeeper.
+//! - `zookeeper-tls`: TLS to ZooKeeper.
+//! - `daemon`: the dependencies of the binary's configuration file and HTTP server.
 //! - `cli`: the `georepl` binary.
 
 #[doc(hidden)]
