@@ -17,6 +17,7 @@ use crate::control::autorecovery::{RecoveryStatus, millis};
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Added to the interval for each replication, which bounds the share of CPU time.
 const INTERVAL_PER_REPLICATION: Duration = Duration::from_micros(200);
+const NOT_READY_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(super) struct Monitor {
     pub(super) host: Arc<dyn Host>,
@@ -53,11 +54,21 @@ impl Monitor {
         }
     }
 
-    /// A later outage must not make every daemon unready at once. The log and the status page have the cause.
+    /// A later outage must not make every daemon unready at once.
+    /// `/readyz` is public and has no details, so this logs the cause.
     async fn reach_source(&self) {
         let admin = self.host.admin();
         let Some(source) = admin.manager().pulsar_source() else { return };
-        while source.log_in().await.is_err() || admin.topics().await.is_err() {
+        let request = || async {
+            source.log_in().await?;
+            admin.topics().await.map(drop)
+        };
+        let mut logged = None::<Instant>;
+        while let Err(error) = request().await {
+            if logged.is_none_or(|it| it.elapsed() >= NOT_READY_LOG_INTERVAL) {
+                tracing::warn!(%error, "not ready, because the source has not accepted a request");
+                logged = Some(Instant::now());
+            }
             sleep(SAMPLE_INTERVAL).await;
         }
         self.has_reached_source.store(true, Ordering::Relaxed);

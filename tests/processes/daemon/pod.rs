@@ -1,10 +1,12 @@
-//! What a Kubernetes pod needs: a shard from its ordinal, and a reload when its volumes are swapped.
+//! What a Kubernetes pod needs: a shard from its ordinal, a cause for a failing probe, and a reload
+//! when its volumes are swapped.
 
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 
-use georepl_tests::daemon::{Daemon, TOKEN, until};
+use georepl_tests::daemon::{Daemon, HTTP, TOKEN, until};
+use georepl_tests::link::Link;
 
 use super::{config, to_east};
 use crate::{BINARY, Site, assert_ok, lines, run, stderr};
@@ -40,6 +42,17 @@ fn ordinal_that_names_no_shard_is_refused() {
             "{flags}: {output:?}"
         );
     }
+}
+
+#[test]
+fn daemon_without_rules_logs_why_it_is_not_ready() {
+    let site = Site::new();
+    let link = Link::open();
+    let source = format!("source = 'pulsar://{0}?admin=http://{0}#west'\n{HTTP}", link.address);
+    let daemon = Daemon::start(BINARY, &site.beside("west"), &source);
+    let line = until("the cause", || daemon.log().into_iter().find(|it| it.contains("not ready")));
+    assert!(line.contains(&link.address.to_string()), "{line}");
+    assert_eq!(daemon.http().send("GET /readyz").status, 503);
 }
 
 /// A directory as the kubelet writes it: each file is a link through `..data`, which it swaps.
