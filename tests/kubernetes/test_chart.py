@@ -1,0 +1,162 @@
+"""The chart's values, against the API server's validation and the image's `run --check`."""
+
+import json
+import subprocess
+import tomllib
+from pathlib import Path
+
+import pytest
+import yaml
+from common import CHART, ROOT, run, until
+
+OPERATOR = "github.com/prometheus-operator/prometheus-operator@v0.85.0"
+MINIMAL = {
+    "source": {"address": "pulsar://127.0.0.1:1?admin=http://127.0.0.1:1#west"},
+    "remote": {"address": "pulsar://127.0.0.1:2?admin=http://127.0.0.1:2#east"},
+    "match": "shop/*",
+}
+
+
+@pytest.fixture
+def helm(api, tmp_path):
+    """Runs a Helm command with the required values and these."""
+
+    def helm(command, values):
+        for name, content in (("minimal", MINIMAL), ("values", values)):
+            (tmp_path / name).write_text(json.dumps(content))
+        line = ["helm", *command.split(), CHART, "-f", "minimal", "-f", "values"]
+        return subprocess.run(line, cwd=tmp_path, env=api.env, capture_output=True, text=True, timeout=300)
+
+    return helm
+
+
+@pytest.fixture
+def render(helm):
+    def render(values):
+        done = helm("template georepl", values)
+        assert done.returncode == 0, done.stderr
+        return {it["kind"]: it for it in yaml.safe_load_all(done.stdout)}
+
+    return render
+
+
+def config_of(objects):
+    return tomllib.loads(objects["ConfigMap"]["data"]["georepl.toml"])
+
+
+def test_three_values_suffice_and_the_version_is_the_workspaces(helm, render):
+    assert helm("lint --strict", {}).returncode == 0
+    version = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
+    assert render({})["StatefulSet"]["spec"]["template"]["spec"]["containers"][0]["image"] == f"georepl:{version}"
+
+
+@pytest.mark.parametrize(
+    ("values", "cause"),
+    [
+        ({"shard": 2}, "shard"),
+        ({"shards": 0}, "shards"),
+        ({"replicate": "false"}, "replicate"),
+        ({"source": {"tokenSecrets": {"name": "west"}}}, "tokenSecrets"),
+        ({"remote": {"caSecret": {"nmae": "east"}}}, "nmae"),
+        ({"resources": {"limit": {"memory": "1Gi"}}}, "limit"),
+        ({"resources": {"limits": {"memroy": "1Gi"}}}, "memroy"),
+        ({"resources": {"limits": {"memory": "512m"}}}, "at least 256Mi"),
+        ({"resources": {"limits": {"memory": "128Mi"}}}, "at least 256Mi"),
+        ({"resources": {"limits": None}}, "set memoryBudget"),
+        ({"match": []}, "match needs"),
+        ({"source": {"address": ""}}, "source.address needs"),
+        ({"remote": {"address": "pulsar://east:6650#east"}}, "remote.address needs"),
+        ({"remote": {"address": "pulsar://east:6650?admin=http://east"}}, "remote.address needs"),
+        ({"source": {"address": "pulsar://w?admin=http://w&token=s3cret#west"}}, "source.tokenSecret"),
+        ({"source": {"address": "pulsar://w?token=file:west.token&admin=http://w#west"}}, "source.tokenSecret"),
+    ],
+)
+def test_mistake_is_refused_by_name(helm, values, cause):
+    done = helm("template georepl", values)
+    assert done.returncode == 1 and cause in done.stderr and "s3cret" not in done.stderr, done.stderr
+
+
+@pytest.mark.parametrize(
+    ("values", "budget"),
+    [
+        ({}, "256MiB"),
+        ({"resources": {"limits": {"memory": "512Mi"}}}, "128MiB"),
+        ({"resources": {"limits": {"memory": "1.5Gi"}}}, "384MiB"),
+        ({"resources": {"limits": {"memory": "2G"}}}, "476MiB"),
+        ({"resources": None, "memoryBudget": "100MiB"}, "100MiB"),
+    ],
+)
+def test_budget_follows_the_memory_limit(render, values, budget):
+    assert config_of(render(values))["limits"]["memory"] == budget
+
+
+def test_users_text_stays_text(render):
+    odd = ['shop/"a"', "shop/b\\c'", "shop/{{d}} #é\n[http]"]
+    remote = {"address": "pulsar://a:1,b:2?admin=http://a:3,b:4/x&#dc.2", "subscriptions": odd}
+    config = config_of(render({"match": odd, "except": "yes", "remote": remote}))
+    assert (config["rule"][0]["match"], config["rule"][0]["except"]) == (odd, "yes")
+    assert config["remote"]["dc.2"]["subscriptions"] == odd
+    assert config["remote"]["dc.2"]["url"] == "pulsar://a:1,b:2?admin=http://a:3,b:4/x#dc.2"
+
+
+def test_every_value_is_accepted_by_the_api_server_and_the_daemon(api, node, helm, render, tmp_path):
+    operator = Path(json.loads(run("go", "mod", "download", "-json", OPERATOR, cwd=tmp_path))["Dir"])
+    for kind in ("servicemonitors", "prometheusrules"):
+        definition = operator / f"example/prometheus-operator-crd/monitoring.coreos.com_{kind}.yaml"
+        api.run("kubectl", "create", "-f", definition)
+        api.run("kubectl", "wait", "--for=condition=Established", "-f", definition)
+    subject = ["-subj", "/CN=georepl", "-keyout", "tls.key", "-out", "tls.crt"]
+    run("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", *subject, cwd=tmp_path)
+    token = "a-token-of-the-operator"
+    literals = [f"--from-literal=t={token}", '--from-literal=credentials.json={"client_id":"a","client_secret":"b"}']
+    files = ["--from-file=tls.crt", "--from-file=tls.key", "--from-file=ca.crt=tls.crt"]
+    api.run("kubectl", "create", "secret", "generic", "all", *literals, *files, cwd=tmp_path)
+    secret, tls = {"name": "all"}, "pulsar+ssl://127.0.0.1:1?admin=https://127.0.0.1:1"
+    values = {
+        "source": {
+            "address": f"{tls}&oauth2-issuer=https://127.0.0.1:1#west",
+            "oauth2Secret": secret,
+            "caSecret": secret,
+            "fromBookies": "zk://127.0.0.1:1/ledgers",
+        },
+        "remote": {
+            "address": f"{tls}#east",
+            "tokenSecret": {**secret, "key": "t"},
+            "clientCertificateSecret": secret,
+            "policies": False,
+            "map": ["shop/eu=store/europe"],
+            "bytesPerSecond": "50MiB",
+            "messagesPerSecond": 2_000_000,
+        },
+        "except": ["shop/test/*"],
+        "start": "2025-01-31T12:00:00Z",
+        "forward": True,
+        "log": {"format": "text", "level": "info"},
+        "http": {"port": 9000, "tokenSecret": {**secret, "key": "t"}, "certificateSecret": secret},
+        "serviceMonitor": {"enabled": True, "labels": {"release": "a"}, "tlsConfig": {"serverName": "georepl"}},
+        "prometheusRule": {"enabled": True, "labels": {"release": "a"}, "lagSeconds": 45},
+        "imagePullSecrets": [secret],
+        "podAnnotations": {"a": "b"},
+        "podLabels": {"c": "d"},
+        "nodeSelector": {"e": "f"},
+        "tolerations": [{"operator": "Exists"}],
+        "serviceAccountName": "default",
+        "extraVolumes": [{"name": "extra", "emptyDir": {}}],
+        "extraVolumeMounts": [{"name": "extra", "mountPath": "/extra"}],
+    }
+    objects = render(values)
+    assert "Secret" not in objects
+    strict = ["kubectl", "create", "--dry-run=server", "--validate=strict", "-f", "-"]
+    api.run(*strict, input=yaml.safe_dump_all(objects.values()))
+    rules = objects["PrometheusRule"]["spec"]
+    run("promtool", "check", "rules", "/dev/stdin", input=yaml.safe_dump(rules))
+    expressions = {it["alert"]: it["expr"] for it in rules["groups"][0]["rules"]}
+    assert expressions["GeoreplLagHigh"].endswith(" > 45") and "GeoreplPodsMissing" in expressions
+
+    done = helm("install georepl", values)
+    assert done.returncode == 0, done.stderr
+    pod = until("the pod", lambda: node.pods.get("georepl-0"))
+    metrics = until("the metrics", lambda: pod.get("/metrics", token, "https"))
+    assert "georepl_ready 0" in metrics and pod.passes("livenessProbe")
+    assert "1 remote, 1 rule" in run(*pod.exec_prefix(), "georepl", "run", "--check")
+    assert "has reloaded" in run(*pod.exec_prefix(), "georepl", "reload")
