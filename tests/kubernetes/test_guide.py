@@ -63,6 +63,7 @@ def test_migration_through_rotation_rescaling_and_a_bad_upgrade_is_exact(api, no
     # The pod with the bad configuration was not running, or exited by itself.
     assert node.exit_codes.count(0) >= len(node.exit_codes) - 1 > 0
 
+
 def test_failover_needs_no_source_and_stranded_messages_arrive(api, node, clusters, tmp_path):
     orders = clusters.create("standby")
     guide = Guide(api, node, clusters, "standby", tmp_path)
@@ -89,6 +90,7 @@ def test_failover_needs_no_source_and_stranded_messages_arrive(api, node, cluste
     assert sorted(consumed + orders.consume("east", 50)) == list(range(350))
     until("an empty backlog", lambda: orders.backlog("east") == 0)
 
+
 def test_pod_is_not_ready_with_a_refused_token(api, node, clusters, tmp_path):
     clusters.create("refused")
     guide = Guide(api, node, clusters, "refused", tmp_path)
@@ -98,7 +100,7 @@ def test_pod_is_not_ready_with_a_refused_token(api, node, clusters, tmp_path):
         guide.run(command)
     assert install.startswith("helm install") and guide.attempt(f"{install} --timeout 15s")[0] == 1
     # The guide promises the cause in the log.
-    until("the cause", lambda: "expired" in node.pods["georepl-0"].log())
+    until("the cause", lambda: "Failed to authenticate" in node.pods["georepl-0"].log())
     guide.replace("west", clusters.token("georepl"))
     guide.run("kubectl rollout status statefulset georepl")
     assert node.started == 2

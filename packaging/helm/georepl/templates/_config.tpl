@@ -45,8 +45,8 @@ The pod has each in /etc/georepl/SIDE-OPTION.
   {{- $unit := regexFind `[A-Za-z]+$` $limit -}}
   {{- $factor := get (dict "M" 1e6 "G" 1e9 "Mi" 1048576 "Gi" 1073741824) $unit | default 0 -}}
   {{- $mebibytes := divf (mulf (trimSuffix $unit $limit) $factor) 1048576 | int -}}
-  {{- if lt $mebibytes 256 -}}
-    {{- fail "resources.limits.memory must be at least 256Mi, in M, Mi, G or Gi; otherwise set memoryBudget" -}}
+  {{- if lt $mebibytes 512 -}}
+    {{- fail "resources.limits.memory must be at least 512Mi, in M, Mi, G or Gi; otherwise set memoryBudget" -}}
   {{- end -}}
   {{- div $mebibytes 4 }}MiB
 {{- end -}}

@@ -1,0 +1,50 @@
+"""The chart's memory budget keeps a pod below its limit. Nothing enforces the limit here."""
+
+import re
+
+import pytest
+from common import until
+from guide import Guide
+
+PARTITIONS = 100
+
+
+@pytest.mark.parametrize(("limit_mib", "message_kib"), [(512, 16), (512, 512), (1024, 16)])
+def test_peak_with_a_frozen_remote_is_below_the_limit(api, node, clusters, tmp_path, capsys, limit_mib, message_kib):
+    tenant = f"frozen-{limit_mib}-{message_kib}"
+    orders = clusters.create(tenant, PARTITIONS)
+    guide = Guide(api, node, clusters, tenant, tmp_path)
+    for command in guide.commands("Install")[:3]:
+        guide.run(command)
+    assert guide.upgrade(f"--install --set shards=1,resources.limits.memory={limit_mib}Mi")[0] == 0
+    pod, token = node.pods["georepl-0"], guide.token()
+
+    def total(metric):
+        text = until("the metrics", lambda: pod.get("/metrics", token))
+        return sum(map(float, re.findall(rf"^georepl_{metric}\S* (\S+)$", text, re.MULTILINE)))
+
+    def publish(mib):
+        orders.publish((mib << 10) // message_kib, message_kib << 10)
+
+    def drain():
+        until("the backlog to drain", lambda: orders.backlog("west", "georepl.east") == 0, seconds=600)
+
+    # Traffic opens the sessions, and raises their send limits.
+    until("the replications", lambda: total("replication_connected") == PARTITIONS, seconds=600)
+    publish(48)
+    drain()
+    clusters.rig("pause", "east")
+    try:
+        used = 0
+        # Twice the budget.
+        for _ in range(limit_mib // 128):
+            publish(64)
+            used = max(used, total("memory_budget_used_bytes"))
+        until("the receipt timeout", lambda: total("replication_connected") == 0)
+    finally:
+        clusters.rig("resume", "east")
+    drain()
+    peak_mib = int(pod.status()["VmHWM"].split()[0]) >> 10
+    with capsys.disabled():
+        print(f"\n{tenant}: budget in use {used / 2**20:.0f} MiB, peak {peak_mib} MiB")
+    assert used > 0 and peak_mib < limit_mib
