@@ -28,6 +28,24 @@ fn tokens(broker: &Broker) -> Vec<String> {
     tokens.iter().map(|token| String::from_utf8_lossy(token).into()).collect()
 }
 
+#[tokio::test]
+async fn token_outlasts_a_failed_rotation_of_its_file() {
+    let ((mut west, broker), directory) = (West::with_broker().await, tempfile::tempdir().unwrap());
+    let path = directory.path().join("token");
+    west.east.token = Some(Secret::File(path.clone()));
+    broker.misbehave(|_, _, _| vec![Deed::HangUp]);
+    let remote = west.remote();
+    for content in [Some("first"), Some("\n"), None, Some("second")] {
+        content
+            .map_or_else(|| std::fs::remove_file(&path), |it| std::fs::write(&path, it))
+            .unwrap();
+        let logins = broker.state().heard.len();
+        remote.log_in().await.unwrap_err();
+        assert!(broker.state().heard.len() > logins, "{content:?}");
+    }
+    assert_eq!(tokens(&broker), ["first", "second"]);
+}
+
 async fn advance(seconds: u64) {
     tokio::time::pause();
     tokio::time::advance(Duration::from_secs(seconds)).await;

@@ -113,11 +113,6 @@ impl PulsarConfig {
         }
     }
 
-    /// A stream to a broker or to the admin API. Its TLS handshake has no timeout.
-    pub(crate) async fn dial(&self, address: &Address) -> Result<Box<dyn Stream>, PulsarError> {
-        dial(address, self.tls.as_ref(), false).await
-    }
-
     /// What a server answers within the time of a request.
     pub(crate) async fn in_time<T>(
         &self,
@@ -129,11 +124,10 @@ impl PulsarConfig {
     }
 }
 
-/// With `trusts_system`, the system's CA certificates count beside those of `tls`.
+/// Its TLS handshake has no timeout. `client` is awaited only for an address with TLS.
 pub(crate) async fn dial(
     address: &Address,
-    tls: Option<&Tls>,
-    trusts_system: bool,
+    client: impl Future<Output = Result<TlsClient, PulsarError>>,
 ) -> Result<Box<dyn Stream>, PulsarError> {
     let stream =
         tokio::time::timeout(CONNECT_TIMEOUT, net::connect((&*address.host, address.port)));
@@ -142,10 +136,7 @@ pub(crate) async fn dial(
     if !address.tls {
         return Ok(Box::new(stream));
     }
-    let tls = tls.cloned();
-    let client = tokio::task::spawn_blocking(move || client(tls.as_ref(), trusts_system)).await;
-    let client =
-        client.unwrap_or_else(|error| Err(error.to_string())).map_err(PulsarError::Config)?;
+    let client = client.await?;
     client.connect(address.host.clone(), Box::new(stream)).await.map_err(|error| PulsarError::Tls {
         address: address.to_string(),
         reason: match error.to_string() {
@@ -164,6 +155,16 @@ pub(crate) async fn dial(
 
 pub(crate) fn silent(address: &Address, span: Duration) -> PulsarError {
     PulsarError::link(address, format_args!("timed out after {:.1} s", span.as_secs_f64()))
+}
+
+/// With `trusts_system`, the system's CA certificates count beside those of `tls`.
+pub(crate) async fn read_tls(
+    tls: Option<&Tls>,
+    trusts_system: bool,
+) -> Result<TlsClient, PulsarError> {
+    let tls = tls.cloned();
+    let client = tokio::task::spawn_blocking(move || client(tls.as_ref(), trusts_system)).await;
+    client.unwrap_or_else(|error| Err(error.to_string())).map_err(PulsarError::Config)
 }
 
 /// Blocks on the file system.

@@ -19,7 +19,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::address::Address;
-use super::config::{PulsarConfig, silent};
+use super::config::silent;
 use super::error::{PulsarError, one_line};
 use super::settings::Settings;
 use crate::pulsar::wire::{self, Command, MESSAGE_BYTES_DEFAULT, PADDING_BYTES, Packet, Packets};
@@ -547,7 +547,7 @@ impl Shared {
 }
 
 async fn greet(
-    config: &PulsarConfig,
+    config: &Settings,
     Route { address, behind }: &Route,
     wire::AuthData { auth_method_name, auth_data }: wire::AuthData,
 ) -> Result<(Box<dyn Stream>, BytesMut, wire::Connected), PulsarError> {

@@ -12,7 +12,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::address::{Address, BROKER};
-use super::config::{PulsarConfig, Tls, dial, read};
+use super::config::{PulsarConfig, Tls, dial, read, read_tls};
 use super::error::PulsarError;
 use super::http;
 use crate::endpoint::Secret;
@@ -193,8 +193,8 @@ impl Tokens {
         body: String,
     ) -> Result<(StatusCode, Value), PulsarError> {
         let exchange = async {
-            let stream =
-                dial(address, self.tls.as_ref(), self.oauth2.authorities.is_none()).await?;
+            let tls = read_tls(self.tls.as_ref(), self.oauth2.authorities.is_none());
+            let stream = dial(address, tls).await?;
             let request = request.header(ACCEPT, "application/json");
             http::Connection::open(stream, address)
                 .await?

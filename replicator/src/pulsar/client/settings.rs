@@ -3,22 +3,29 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
+use georepl_storage::net::{Stream, TlsClient};
 use parking_lot::Mutex;
 
-use super::config::{PulsarConfig, read};
+use super::address::Address;
+use super::config::{PulsarConfig, dial, read, read_tls};
 use super::error::PulsarError;
+use super::last_usable::LastUsable;
 use super::oauth2::{OAuth2, Tokens};
+use crate::endpoint::Secret;
 
 pub(crate) struct Settings {
     config: PulsarConfig,
     oauth2: Option<Arc<Tokens>>,
+    token: LastUsable<String>,
+    tls_client: LastUsable<TlsClient>,
     caches: Mutex<http::Extensions>,
 }
 
 impl Settings {
     pub(crate) fn new(config: PulsarConfig, oauth2: Option<OAuth2>) -> Result<Self, PulsarError> {
         let oauth2 = oauth2.map(|oauth2| Tokens::new(oauth2, &config).map(Arc::new)).transpose()?;
-        Ok(Self { config, oauth2, caches: Mutex::default() })
+        let (token, tls_client) = (LastUsable::new("token"), LastUsable::new("certificates"));
+        Ok(Self { config, oauth2, token, tls_client, caches: Mutex::default() })
     }
 
     /// The cluster's one value of this type. A module keeps there what all topics share, in a
@@ -35,9 +42,28 @@ impl Settings {
     pub(crate) async fn token(&self) -> Result<Option<String>, PulsarError> {
         Ok(match (&self.oauth2, &self.config.token) {
             (Some(tokens), _) => Some(tokens.get().await?),
-            (None, Some(token)) => Some(read(token, "token").await?.trim().to_owned()),
+            (None, Some(token)) => Some(self.read_token(token).await?),
             (None, None) => None,
         })
+    }
+
+    async fn read_token(&self, secret: &Secret) -> Result<String, PulsarError> {
+        let token = read(secret, "token").await.map(|it| it.trim().to_owned());
+        match token.as_deref() {
+            // A cluster without authentication accepts an empty one.
+            Ok("") => {
+                Ok(self.token.previous(&self.service_url, "the file is empty").unwrap_or_default())
+            }
+            _ => self.token.update(&self.service_url, token),
+        }
+    }
+
+    /// A stream to a broker or to the admin API. Its TLS handshake has no timeout.
+    pub(crate) async fn dial(&self, address: &Address) -> Result<Box<dyn Stream>, PulsarError> {
+        let client = async {
+            self.tls_client.update(&self.service_url, read_tls(self.tls.as_ref(), false).await)
+        };
+        dial(address, client).await
     }
 
     /// Records that a broker no longer accepts this token.
