@@ -1,6 +1,7 @@
 //! `run --check`: finds what a valid file refers to that cannot work.
 //!
-//! A start and a reload do not refuse a certificate, because it may concern only one remote.
+//! A start and a reload do not refuse a certificate, because it may concern only one remote. Only the
+//! reload that its own replacement has triggered does.
 
 use std::path::{Component, Path, PathBuf};
 use std::time::SystemTime;
@@ -13,7 +14,7 @@ use super::certificates::{self, Configured};
 use super::resources::EXPIRY_WARNING;
 use super::settings::{Settings, SettingsFile};
 use crate::config::file::Config;
-use crate::config::{Location, Remote, full_pattern, is_unused};
+use crate::config::{Location, Reference, Remote, full_pattern, is_unused};
 use crate::control::say;
 
 /// Validates the file and its secrets, warns of what is doubtful, and returns a summary.
@@ -49,6 +50,8 @@ pub(super) fn warnings(Settings { config, http, .. }: &Settings) -> Result<Vec<S
     let revoked = http.iter().flat_map(|it| it.1.tokens.revoked());
     warnings
         .extend(revoked.map(|it| format!("http.{}: it has only comments, and no token", it.key())));
+    // A cluster without authentication accepts an empty token.
+    warnings.extend(empty_secrets(config).map(|it| format!("{} is empty", it.display())));
     if let Some(path) = std::env::var_os("SSL_CERT_FILE").filter(|it| !it.is_empty())
         && let Err(error) = std::fs::File::open(&path)
     {
@@ -65,6 +68,29 @@ pub(super) fn warnings(Settings { config, http, .. }: &Settings) -> Result<Vec<S
         warnings.extend(doubt.map(|it| format!("{key}: {it}")));
     }
     Ok(warnings)
+}
+
+fn empty_secrets(config: &Config) -> impl Iterator<Item = PathBuf> {
+    let is_empty = |path: &PathBuf| std::fs::read(path).is_ok_and(|it| it.trim_ascii().is_empty());
+    config.replaceable_secrets().filter(is_empty)
+}
+
+/// Fails for a replaced secret file that is unusable. The clients keep its previous content.
+pub(super) fn check_replaced(config: &Config, files: &[PathBuf]) -> Result<(), Error> {
+    let is_replaced = |it: &Reference| matches!(it, Reference::File(path) if files.contains(path));
+    if let Some(path) = empty_secrets(config).find(|it| files.contains(it)) {
+        return Err(Error::invalid(format!("{} is empty; replace it", path.display())));
+    }
+    for Configured { key, reference, private_key, .. } in certificates::configured(config) {
+        if is_replaced(&reference) || private_key.iter().any(is_replaced) {
+            let check_pair =
+                |_| private_key.iter().try_for_each(|it| certificates::check_pair(&reference, it));
+            certificates::expiry(&key, &reference)
+                .and_then(check_pair)
+                .map_err(|why| config.error(&key, why))?;
+        }
+    }
+    Ok(())
 }
 
 /// Fails for a region that cannot work, and returns a warning for a doubtful one.

@@ -98,15 +98,15 @@ async fn serve(
         return error;
     }
     loop {
-        let request = tokio::select! {
-            _ = hangup.recv() => None,
-            request = requests.recv() => request,
+        let (request, changed) = tokio::select! {
+            _ = hangup.recv() => (None, Vec::new()),
+            request = requests.recv() => (request, Vec::new()),
             Some(files) = OptionFuture::from(watch.as_mut().map(Watch::changed)) => {
                 tracing::info!(?files, "watched files have changed");
-                None
+                (None, files)
             }
         };
-        let result = service.reload(file).await;
+        let result = service.reload(file, &changed).await;
         if let Some(request) = request {
             // The client may have left.
             let _ = request.send(result);

@@ -1,6 +1,6 @@
 //! Starts, reconfigures and stops the parts of the daemon.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -130,8 +130,13 @@ impl Service {
     }
 
     /// Reads the file again. After an error the running configuration stays in force.
-    pub(super) async fn reload(&mut self, file: SettingsFile<'_>) -> Result<(), Error> {
-        let result = self.replace_settings(file).await;
+    /// `changed` has the files whose change has triggered it.
+    pub(super) async fn reload(
+        &mut self,
+        file: SettingsFile<'_>,
+        changed: &[PathBuf],
+    ) -> Result<(), Error> {
+        let result = self.replace_settings(file, changed).await;
         match &result {
             Ok(Applied { started, stopped, restarted, .. }) => {
                 tracing::info!(started, stopped, restarted, "reloaded the configuration");
@@ -144,9 +149,14 @@ impl Service {
         result
     }
 
-    async fn replace_settings(&mut self, file: SettingsFile<'_>) -> Result<Applied, Error> {
+    async fn replace_settings(
+        &mut self,
+        file: SettingsFile<'_>,
+        changed: &[PathBuf],
+    ) -> Result<Applied, Error> {
         let settings = Settings::load(file)?;
         settings.check_reload_of(&self.settings)?;
+        super::check::check_replaced(&settings.config, changed)?;
         // A remote that was already configured must not prevent other changes.
         for added in settings.config.addresses() {
             if !self.settings.config.addresses().any(|it| it == added) {

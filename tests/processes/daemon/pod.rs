@@ -5,11 +5,12 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 
+use georepl_tests::certificates::Authority;
 use georepl_tests::daemon::{Daemon, HTTP, TOKEN, until};
 use georepl_tests::link::Link;
 
 use super::{config, to_east};
-use crate::{BINARY, Site, assert_ok, lines, run, stderr};
+use crate::{BINARY, Site, assert_ok, georepl, lines, run, stderr};
 
 #[test]
 fn ordinal_that_names_no_shard_is_refused() {
@@ -41,6 +42,27 @@ fn ordinal_that_names_no_shard_is_refused() {
             output.status.code() == Some(2) && stderr(&output).contains(cause),
             "{flags}: {output:?}"
         );
+    }
+}
+
+#[test]
+fn watch_reports_an_unusable_secret_of_a_remote() {
+    let site = Site::new();
+    let remote = "[remote.east]\nurl = 'pulsar+ssl://127.0.0.1:1?token=file:token&ca=file:ca'";
+    let (file, ca) = (config("west", remote), Authority::new().pem());
+    let mut volume = Volume { directory: site.beside("west"), versions: 0 };
+    volume.swap(&[("georepl.toml", &file), ("token", "first"), ("ca", &ca)]);
+    let west = Daemon::start_with(BINARY, &volume.directory, &["--watch"]);
+    for (token, ca, result) in [
+        ("\n", &*ca, "changed nothing: token is empty"),
+        ("second", "junk", "remote.east.ca: file:ca contains no certificate"),
+        ("second", &ca, "reloaded"),
+    ] {
+        volume.swap(&[("georepl.toml", &file), ("token", token), ("ca", ca)]);
+        until(result, || west.log().into_iter().find(|it| it.contains(result)));
+        let mut check = georepl(&["run", "--check", "--config", "georepl.toml"]);
+        let said = stderr(&check.current_dir(&volume.directory).output().unwrap());
+        assert_eq!(said.contains("warning: token is empty"), token == "\n", "{said}");
     }
 }
 
