@@ -162,6 +162,8 @@ fn fill(command: &Command, flags: &mut Flags) -> Result<(), Error> {
         }
         (None, None) => {}
     }
+    let selection = super::selection::from_environment(command, &flags.0);
+    flags.0.splice(..0, selection);
     Ok(())
 }
 

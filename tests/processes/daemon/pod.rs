@@ -46,6 +46,31 @@ fn ordinal_that_names_no_shard_is_refused() {
 }
 
 #[test]
+fn command_that_selects_no_topics_takes_those_of_the_environment() {
+    let site = Site::new();
+    let west = site.daemon("west", "");
+    let topics = ["orders", "other", "payments", "payouts", "private"];
+    topics.iter().for_each(|topic| west.publish(topic, &lines(0..1)));
+    let region = site.region_of("west");
+    let selected = |line: &str| {
+        let mut command = georepl(&Vec::from_iter(line.split(' ')));
+        command.current_dir(site.beside("")).env("GEOREPL_REGION", &region);
+        command.env("GEOREPL_MATCH", "o*\r\n\npay*\n").env("GEOREPL_EXCEPT", "other");
+        let output = command.output().unwrap();
+        assert_ok(&output);
+        let text = String::from_utf8(output.stdout).unwrap();
+        Vec::from_iter(topics.into_iter().filter(|it| text.contains(&format!("default/{it}"))))
+    };
+    assert_eq!(selected("status"), ["orders", "payments", "payouts"]);
+    assert_eq!(selected("topic list --except payouts"), ["orders", "payments"]);
+    assert_eq!(selected("status --match o*"), ["orders", "other"]);
+    assert_eq!(selected("status private"), ["private"]);
+    assert_eq!(selected("replicate --to east"), ["orders", "payments", "payouts"]);
+    assert_eq!(selected("replicate --to east --all"), topics);
+    assert_eq!(selected("remote remove east --yes"), ["orders", "payments", "payouts"]);
+}
+
+#[test]
 fn watch_reports_an_unusable_secret_of_a_remote() {
     let site = Site::new();
     let remote = "[remote.east]\nurl = 'pulsar+ssl://127.0.0.1:1?token=file:token&ca=file:ca'";

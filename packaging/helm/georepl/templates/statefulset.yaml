@@ -37,8 +37,12 @@ spec:
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           args: [run, --watch, --shards, {{ int .Values.shards | quote }}, --ordinal, $(POD_NAME)]
           env:
-            # Commands in `kubectl exec` take the clusters from it too.
+            # Commands in `kubectl exec` take the clusters and the topics from these three.
             - {name: GEOREPL_CONFIG, value: /etc/georepl/georepl.toml}
+            {{- range $key := list "match" "except" }}
+            - name: GEOREPL_{{ upper $key }}
+              value: {{ get $.Values $key | join "\n" | replace "$" "$$" | quote }}
+            {{- end }}
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
           ports:

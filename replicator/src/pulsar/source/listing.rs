@@ -38,7 +38,9 @@ impl PulsarSource {
     /// # Errors
     /// [`CursorError`].
     pub async fn tenants(&self) -> Result<Vec<String>, CursorError> {
-        Ok(self.list("tenants").await?)
+        let remedy = "only a superuser can list all topics, so select them by name or with --match, \
+                      such as 'TENANT/*'";
+        Ok(self.admin().if_denied(Some(remedy)).names("tenants").await?)
     }
 
     /// A tenant's namespaces, as `tenant/namespace`. It needs an administrator of the tenant.
