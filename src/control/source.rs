@@ -55,6 +55,8 @@ pub(super) async fn check(
     let mut findings = source.check_name(to.and_then(Pulsar::name)).await;
     let unmatched = names.unmatched(&topics).into_iter();
     findings.extend(unmatched.map(|it| Checked::new(None, "map", (Grade::Warning, it))));
+    let collision = names.check_all(&topics).err();
+    findings.extend(collision.map(|it| Checked::new(None, "map", (Grade::Failed, it.to_string()))));
     for topic in &topics {
         findings.extend(source.check(topic).await);
         findings.extend(source.check_anchor(topic, to.and_then(Pulsar::name)).await);

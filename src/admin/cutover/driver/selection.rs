@@ -38,6 +38,7 @@ impl Run<'_> {
             require_termination(self.source).await?;
         }
         let all = Vec::from_iter(names.iter().cloned());
+        self.remote.names.check_all(&all)?;
         let admin = self.show_step("reading the anchors");
         let earlier = loop {
             let earlier = admin.for_topics(&all, |it| self.earlier(it).boxed()).await?;

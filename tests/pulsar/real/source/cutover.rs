@@ -217,6 +217,17 @@ fn forgotten_map_copies_no_new_topic() {
 }
 
 #[test]
+fn check_and_rehearsal_fail_for_a_map_that_was_not_inverted() {
+    let route = Route::new(&SHARED);
+    let topic = route.with_holes();
+    let flags = format!("{topic} --map public/old={}", route.namespace);
+    for (command, more) in [("check", ""), ("cutover", " --rehearse")] {
+        let said = route.shell.run(&route.line(command, &format!("{flags}{more}")), 1).concat();
+        assert!(said.split_whitespace().any(|it| it == "mapping"), "{said}");
+    }
+}
+
+#[test]
 fn anchor_that_a_killed_process_left_without_its_record_is_no_subscription() {
     let route = Route::new(&SHARED);
     let topic = route.with_holes();
