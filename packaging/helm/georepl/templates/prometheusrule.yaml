@@ -1,10 +1,17 @@
 {{- if .Values.prometheusRule.enabled }}
 {{- $name := include "georepl.name" . }}
 {{- $rules := (.Files.Get "files/alerts.yml" | fromYaml).groups | first | dig "rules" nil | required "files/alerts.yml is missing; check the chart out with its symbolic links" }}
+{{- $scope := printf "namespace=%q, service=%q" .Release.Namespace $name }}
+{{- $labels := dict "namespace" .Release.Namespace "service" $name }}
+{{- /* Each selector gets this release's pods, and each alert its name. */}}
 {{- range $rules }}
+  {{- $expr := regexReplaceAll `\b(georepl_\w+|up)\{` .expr (printf "${1}{%s, " $scope) }}
+  {{- $expr = regexReplaceAll `\b(georepl_\w+)([^\w{]|$)` $expr (printf "${1}{%s}${2}" $scope) }}
   {{- if eq .alert "GeoreplLagHigh" }}
-    {{- $_ := regexReplaceAll `[0-9]+$` .expr (int $.Values.prometheusRule.lagSeconds | toString) | set . "expr" }}
+    {{- $expr = regexReplaceAll `[0-9]+$` $expr (int $.Values.prometheusRule.lagSeconds | toString) }}
   {{- end }}
+  {{- $_ := set . "expr" $expr }}
+  {{- $_ := merge .labels $labels }}
 {{- end }}
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
@@ -18,9 +25,9 @@ spec:
       rules: {{- toYaml $rules | nindent 8 }}
         # A pod that is not scheduled has no scrape target, so GeoreplDown misses it.
         - alert: GeoreplPodsMissing
-          expr: (count(georepl_ready{namespace="{{ .Release.Namespace }}", service="{{ $name }}"}) or vector(0)) < {{ int .Values.shards }}
+          expr: (count(georepl_ready{ {{- $scope -}} }) or vector(0)) < {{ int .Values.shards }}
           for: 2m
-          labels: {severity: critical}
+          labels: {{ merge (dict "severity" "critical") $labels | toJson }}
           annotations:
             summary: "Prometheus has the metrics of only {{ "{{ $value }}" }} of the {{ int .Values.shards }} pods of {{ .Release.Namespace }}/{{ $name }}."
 {{- end }}
