@@ -51,16 +51,16 @@ class Guide:
         assert code == 0, output
         return output
 
-    def install(self):
+    def install(self, values=""):
         for command in self.commands("Install"):
-            self.run(command)
+            self.run(command.replace("\nEND", f"\n{values}\nEND"))
 
     def upgrade(self, flags):
         return self.attempt(f"helm upgrade georepl {CHART} -f values.yaml --wait {flags}")
 
     def shards(self):
         """The shard of each partition that a process replicates."""
-        _, output = self.attempt('kubectl exec georepl-0 -- georepl status --match "$TOPICS" --json 2>/dev/null')
+        _, output = self.attempt("kubectl exec georepl-0 -- georepl status --json 2>/dev/null")
         cursors = [cursor for topic in json.loads(output)["topics"] for cursor in topic["cursors"]]
         return sorted(it.get("shard") or "" for it in cursors if it.get("owner"))
 

@@ -30,8 +30,10 @@ class Pod:
     def variables(self) -> dict[str, str]:
         variables = dict(it.split("=", 1) for it in self.image.env)
         for it in self.container["env"]:
-            fields = {"metadata.name": self.name}
-            variables[it["name"]] = it["value"] if "value" in it else fields[it["valueFrom"]["fieldRef"]["fieldPath"]]
+            if "valueFrom" in it:
+                variables[it["name"]] = {"metadata.name": self.name}[it["valueFrom"]["fieldRef"]["fieldPath"]]
+            else:
+                variables[it["name"]] = it.get("value", "").replace("$$", "$")
         return variables
 
     def identity(self) -> tuple[int, int]:
@@ -75,10 +77,12 @@ class Pod:
         for mount in self.container["volumeMounts"]:
             target = root / mount["mountPath"].lstrip("/")
             target.mkdir(parents=True, exist_ok=True)
-            if mount["name"] in self.files:
-                steps.append(["mount", "--bind", "-o", "ro", self.directory / mount["name"], target])
-            else:
-                steps.append(["mount", "-t", "tmpfs", "-o", "size=1m", "tmpfs", target])
+            volume = self.directory / mount["name"]
+            if not volume.exists():
+                # An emptyDir outlasts the container.
+                volume.mkdir()
+                volume.chmod(0o777)
+            steps.append(["mount", "--bind", "-o", "ro" if mount.get("readOnly") else "rw", volume, target])
         args = [re.sub(r"\$\((\w+)\)", lambda it: variables[it[1]], arg) for arg in self.container["args"]]
         user, group = self.identity()
         steps.append(

@@ -1,6 +1,7 @@
 """The chart's values, against the API server's validation and the image's `run --check`."""
 
 import json
+import re
 import subprocess
 import tomllib
 from pathlib import Path
@@ -93,8 +94,10 @@ def test_budget_follows_the_memory_limit(render, values, budget):
 def test_users_text_stays_text(render):
     odd = ['shop/"a"', "shop/b\\c'", "shop/{{d}} #é\n[http]"]
     remote = {"address": "pulsar://a:1,b:2?admin=http://a:3,b:4/x&#dc.2", "subscriptions": odd}
-    config = config_of(render({"match": odd, "except": "yes", "remote": remote}))
-    assert (config["rule"][0]["match"], config["rule"][0]["except"]) == (odd, "yes")
+    objects = render({"match": odd, "except": "$(yes)", "remote": remote})
+    config, [container] = config_of(objects), objects["StatefulSet"]["spec"]["template"]["spec"]["containers"]
+    assert {"name": "GEOREPL_EXCEPT", "value": "$$(yes)"} in container["env"]
+    assert (config["rule"][0]["match"], config["rule"][0]["except"]) == (odd, "$(yes)")
     assert config["remote"]["dc.2"]["subscriptions"] == odd
     assert config["remote"]["dc.2"]["url"] == "pulsar://a:1,b:2?admin=http://a:3,b:4/x#dc.2"
 
@@ -152,6 +155,8 @@ def test_every_value_is_accepted_by_the_api_server_and_the_daemon(api, node, hel
     run("promtool", "check", "rules", "/dev/stdin", input=yaml.safe_dump(rules))
     expressions = {it["alert"]: it["expr"] for it in rules["groups"][0]["rules"]}
     assert expressions["GeoreplLagHigh"].endswith(" > 45") and "GeoreplPodsMissing" in expressions
+    selectors = re.findall(r"\b(?:georepl_\w+|up\b)(\{[^}]*|)", " ".join(expressions.values()))
+    assert selectors and all(it.startswith('{namespace="default", service="georepl"') for it in selectors)
 
     done = helm("install georepl", values)
     assert done.returncode == 0, done.stderr

@@ -1,5 +1,8 @@
 """Runs the commands of docs/operations/kubernetes.md."""
 
+import os
+import signal
+
 from common import until
 from guide import Guide
 
@@ -9,7 +12,8 @@ def test_migration_through_rotation_rescaling_and_a_bad_upgrade_is_exact(api, no
     guide = Guide(api, node, clusters, "shop", tmp_path)
     orders.publish(300)
     consumed = orders.consume("west", 100)
-    guide.install()
+    clusters.admin("west", "PUT", "persistent/shop/eu/private")
+    guide.install("except: [shop/eu/private, shop/none/*]")
     until("two shards", lambda: guide.shards() == ["1/2"] * 3 + ["2/2"] * 3)
     pod, token = node.pods["georepl-0"], guide.token()
     status = pod.status()
@@ -24,10 +28,19 @@ def test_migration_through_rotation_rescaling_and_a_bad_upgrade_is_exact(api, no
     guide.replace("georepl-monitor", new_token)
     until("the new token", lambda: pod.get("/metrics", new_token))
     assert pod.get("/metrics", token) is None
+    guide.replace("east", "\n")
+    until("the report", lambda: all("remote-token is empty" in it.log() for it in node.pods.values()))
+    consumed += orders.consume("west", 50)
+    until("a sync with the old token", lambda: orders.backlog("east") == 150)
     guide.replace("east", clusters.token("georepl", jti="rotated"))
-    until("the rotation", lambda: all("remote-token" in it.log() for it in node.pods.values()))
+    until("the rotation", lambda: "georepl_config_last_reload_successful 1" in pod.get("/metrics", new_token))
     assert (node.started, pod.pid()) == (started, pid)
     orders.publish(200)
+
+    # The next container finds the socket and the lock of this one, which was PID 1 too.
+    os.kill(pid, signal.SIGKILL)
+    until("the restart", lambda: pod.pid() not in (None, pid) and pod.passes("readinessProbe"))
+    guide.run("kubectl exec georepl-0 -- georepl reload")
 
     assert guide.upgrade("--set shards=3")[0] == 0
     until("three shards", lambda: guide.shards() == ["1/3", "1/3", "2/3", "2/3", "3/3", "3/3"])
@@ -57,6 +70,7 @@ def test_migration_through_rotation_rescaling_and_a_bad_upgrade_is_exact(api, no
         guide.run(command)
 
     assert list(orders.subscriptions("west")) == ["billing"]
+    assert not any("private" in it for it in clusters.admin("east", "GET", "persistent/shop/eu"))
     assert sorted(consumed + orders.consume("east", 801 - len(consumed))) == list(range(801))
     until("an empty backlog", lambda: orders.backlog("east") == 0)
     until("the pods to exit", lambda: not node.pods)

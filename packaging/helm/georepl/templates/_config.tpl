@@ -46,7 +46,7 @@ The pod has each in /etc/georepl/SIDE-OPTION.
   {{- $factor := get (dict "M" 1e6 "G" 1e9 "Mi" 1048576 "Gi" 1073741824) $unit | default 0 -}}
   {{- $mebibytes := divf (mulf (trimSuffix $unit $limit) $factor) 1048576 | int -}}
   {{- if lt $mebibytes 512 -}}
-    {{- fail "resources.limits.memory must be at least 512Mi, in M, Mi, G or Gi; otherwise set memoryBudget" -}}
+    {{- fail "write resources.limits.memory with the unit M, Mi, G or Gi, and make it at least 512Mi; or set memoryBudget" -}}
   {{- end -}}
   {{- div $mebibytes 4 }}MiB
 {{- end -}}
