@@ -86,7 +86,8 @@ fn watch_reports_an_unusable_secret_of_a_remote() {
         volume.swap(&[("georepl.toml", &file), ("token", token), ("ca", ca)]);
         until(result, || west.log().into_iter().find(|it| it.contains(result)));
         let mut check = georepl(&["run", "--check", "--config", "georepl.toml"]);
-        let said = stderr(&check.current_dir(&volume.directory).output().unwrap());
+        check.current_dir(&volume.directory).env("GEOREPL_TEST_TOKEN", TOKEN);
+        let said = stderr(&check.output().unwrap());
         assert_eq!(said.contains("warning: token is empty"), token == "\n", "{said}");
     }
 }
