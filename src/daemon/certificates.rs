@@ -63,6 +63,16 @@ pub(super) fn check_pair(cert: &Reference, key: &Reference) -> Result<(), String
         .map_err(|_| "its key is unusable or belongs to another certificate".to_owned())
 }
 
+/// The [`expiry`] of a certificate that fits its private key, if it has one.
+pub(super) fn expiry_of_pair(
+    key: &str,
+    cert: &Reference,
+    private_key: Option<&Reference>,
+) -> Result<SystemTime, String> {
+    let time = expiry(key, cert)?;
+    private_key.into_iter().try_for_each(|it| check_pair(cert, it)).map(|()| time)
+}
+
 /// A chain expires with its first certificate. A CA bundle expires with its last, because it may
 /// hold a retired CA beside the new one.
 pub(super) fn expiry(key: &str, reference: &Reference) -> Result<SystemTime, String> {

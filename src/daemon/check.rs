@@ -83,10 +83,7 @@ pub(super) fn check_replaced(config: &Config, files: &[PathBuf]) -> Result<(), E
     }
     for Configured { key, reference, private_key, .. } in certificates::configured(config) {
         if is_replaced(&reference) || private_key.iter().any(is_replaced) {
-            let check_pair =
-                |_| private_key.iter().try_for_each(|it| certificates::check_pair(&reference, it));
-            certificates::expiry(&key, &reference)
-                .and_then(check_pair)
+            certificates::expiry_of_pair(&key, &reference, private_key.as_ref())
                 .map_err(|why| config.error(&key, why))?;
         }
     }

@@ -11,7 +11,7 @@ use bytesize::ByteSize;
 use metrics::gauge;
 use parking_lot::Mutex;
 
-use super::certificates::{self, Configured, check_pair, expiry};
+use super::certificates::{self, Configured, expiry, expiry_of_pair};
 use crate::config::file::Config;
 use crate::config::{Location, Reference, Remote};
 
@@ -156,9 +156,7 @@ fn check_certificate(key: &str, certificate: &Certificate) -> Finding {
     };
     let (expiry, remedy) = match certificate {
         Certificate::Rotating(cert, private_key) => {
-            let checked =
-                |time| private_key.iter().try_for_each(|it| check_pair(cert, it)).map(|()| time);
-            (expiry(key, cert).and_then(checked), remedy(cert))
+            (expiry_of_pair(key, cert, private_key.as_ref()), remedy(cert))
         }
         Certificate::Loaded(expiry) => (expiry.clone(), RESTART),
     };
