@@ -76,6 +76,7 @@ def test_migration_through_rotation_rescaling_and_a_bad_upgrade_is_exact(api, no
     until("the pods to exit", lambda: not node.pods)
     # The pod with the bad configuration was not running, or exited by itself.
     assert node.exit_codes.count(0) >= len(node.exit_codes) - 1 > 0
+    assert set(node.exit_codes) <= {0, 2, None}
 
 
 def test_failover_needs_no_source_and_stranded_messages_arrive(api, node, clusters, tmp_path):
