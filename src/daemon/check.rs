@@ -1,8 +1,9 @@
 //! `run --check`: finds what a valid file refers to that cannot work.
 //!
-//! A start and a reload do not refuse a certificate, because it may concern only one remote. Only the
-//! reload that its own replacement has triggered does.
+//! A start and a reload do not refuse a certificate, because it may concern only one remote. A
+//! reload refuses only one that `--watch` has seen replaced.
 
+use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
 use std::time::SystemTime;
 
@@ -76,7 +77,7 @@ fn empty_secrets(config: &Config) -> impl Iterator<Item = PathBuf> {
 }
 
 /// Fails for a replaced secret file that is unusable. The clients keep its previous content.
-pub(super) fn check_replaced(config: &Config, files: &[PathBuf]) -> Result<(), Error> {
+pub(super) fn check_replaced(config: &Config, files: &BTreeSet<PathBuf>) -> Result<(), Error> {
     let is_replaced = |it: &Reference| matches!(it, Reference::File(path) if files.contains(path));
     if let Some(path) = empty_secrets(config).find(|it| files.contains(it)) {
         return Err(Error::invalid(format!("{} is empty; replace it", path.display())));

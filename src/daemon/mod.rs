@@ -106,7 +106,7 @@ async fn serve(
                 (None, files)
             }
         };
-        let result = service.reload(file, &changed).await;
+        let result = service.reload(file, changed).await;
         if let Some(request) = request {
             // The client may have left.
             let _ = request.send(result);

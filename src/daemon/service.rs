@@ -1,5 +1,6 @@
 //! Starts, reconfigures and stops the parts of the daemon.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,6 +36,8 @@ pub(super) struct Service {
     listener: Option<PeerListener>,
     remotes: Remotes,
     recovery: Recovery,
+    /// The watched files that have changed since the last successful reload.
+    replaced: BTreeSet<PathBuf>,
     tasks: JoinSet<()>,
 }
 
@@ -67,8 +70,8 @@ impl Service {
             arrivals,
             last_refusal,
         });
-        let (listener, remotes, recovery, tasks) = Default::default();
-        Self { settings, owner, log, host, http, listener, remotes, recovery, tasks }
+        let (listener, remotes, recovery, replaced, tasks) = Default::default();
+        Self { settings, owner, log, host, http, listener, remotes, recovery, replaced, tasks }
     }
 
     pub(super) fn reloader(&self, path: &Path) -> Reloader {
@@ -134,11 +137,13 @@ impl Service {
     pub(super) async fn reload(
         &mut self,
         file: SettingsFile<'_>,
-        changed: &[PathBuf],
+        changed: Vec<PathBuf>,
     ) -> Result<(), Error> {
-        let result = self.replace_settings(file, changed).await;
+        self.replaced.extend(changed);
+        let result = self.replace_settings(file).await;
         match &result {
             Ok(Applied { started, stopped, restarted, .. }) => {
+                self.replaced.clear();
                 tracing::info!(started, stopped, restarted, "reloaded the configuration");
             }
             Err(error) => tracing::error!("the reload failed, and changed nothing: {error}"),
@@ -149,14 +154,10 @@ impl Service {
         result
     }
 
-    async fn replace_settings(
-        &mut self,
-        file: SettingsFile<'_>,
-        changed: &[PathBuf],
-    ) -> Result<Applied, Error> {
+    async fn replace_settings(&mut self, file: SettingsFile<'_>) -> Result<Applied, Error> {
         let settings = Settings::load(file)?;
         settings.check_reload_of(&self.settings)?;
-        super::check::check_replaced(&settings.config, changed)?;
+        super::check::check_replaced(&settings.config, &self.replaced)?;
         // A remote that was already configured must not prevent other changes.
         for added in settings.config.addresses() {
             if !self.settings.config.addresses().any(|it| it == added) {

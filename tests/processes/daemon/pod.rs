@@ -85,6 +85,11 @@ fn watch_reports_an_unusable_secret_of_a_remote() {
     ] {
         volume.swap(&[("georepl.toml", &file), ("token", token), ("ca", ca)]);
         until(result, || west.log().into_iter().find(|it| it.contains(result)));
+        let reloads = || Vec::from_iter(west.log().into_iter().filter(|it| it.contains("reload")));
+        let before = reloads().len();
+        west.signal("HUP");
+        let repeated = until("another reload", || reloads().get(before).cloned());
+        assert!(repeated.contains(result), "{repeated}");
         let mut check = georepl(&["run", "--check", "--config", "georepl.toml"]);
         check.current_dir(&volume.directory).env("GEOREPL_TEST_TOKEN", TOKEN);
         let said = stderr(&check.output().unwrap());
