@@ -5,7 +5,7 @@ use tokio::time::Instant;
 
 pub use super::checks::grants::{Lockout, lockouts};
 pub use super::checks::preflight::remote::{
-    check_copied_retention, check_limits, keeps_subscribed,
+    check_copied_retention, check_limits, check_listed_name, keeps_subscribed,
 };
 pub use super::client::admin::{Reading, Readings};
 pub use super::failover::activity::Activity;

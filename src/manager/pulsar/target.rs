@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures::future::BoxFuture;
-use georepl_replicator::pulsar::__private::check_limits;
+use georepl_replicator::pulsar::__private::{check_limits, check_listed_name};
 use georepl_replicator::pulsar::source::Checked;
 use georepl_replicator::pulsar::{
     Grade, Needs, PulsarError, PulsarRemote, PulsarSource, Remedy, partition_of,
@@ -176,6 +176,7 @@ impl PulsarTarget {
             }
             let mut findings =
                 Vec::from_iter(self.client.check(&needs).await.into_iter().map(Checked::from));
+            findings.extend(check_listed_name(&self.client).await);
             findings.extend(self.client.check_seek_by_time().await);
             findings.push(self.client.check_defaults(source).await);
             findings.extend(self.client.check_message_size(source, None).await);

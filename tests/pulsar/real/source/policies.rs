@@ -569,6 +569,10 @@ fn second_restore_removes_no_retention() {
 fn remote_of_another_name_gets_no_policy() {
     let route = Route::west_only(&SHARED);
     let (_, space) = (route.with_backlog("t"), route.space());
+    let check = route.line("check", &route.all("--policies"));
+    route.shell.run(&check, 0);
+    let said = route.shell.run(&check.replace("#east", "#est"), 1).concat();
+    assert!(said.contains("knows no cluster est"), "{said}");
     let replicate = route.line("replicate", &route.all("--policies"));
     route.shell.run(&replicate, 0);
     route.set("west", &space, "POST maxProducersPerTopic 5");

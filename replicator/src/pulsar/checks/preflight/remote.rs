@@ -6,7 +6,8 @@ use super::judge::{self, Outcome, grade, ok, unknown, warning};
 use crate::partition::root;
 use crate::pulsar::client::admin::{AdminError, EffectivePolicies, Policy, Quotas, namespace_path};
 use crate::pulsar::client::consumer::Subscribe;
-use crate::pulsar::client::finding::Checked;
+use crate::pulsar::client::error::one_line;
+use crate::pulsar::client::finding::{Checked, Grade};
 use crate::pulsar::failover::Subscriptions;
 use crate::pulsar::read::subscription::Subscriber;
 use crate::pulsar::wire::{MessageId, ServerError};
@@ -220,6 +221,27 @@ pub async fn check_limits(remote: &PulsarRemote, topic: &str) -> Vec<Checked> {
         findings.push(remote.check_quota(topic).await);
     }
     findings
+}
+
+/// Finds a mistyped `#NAME` before the remote has a topic, on which a producer could verify it.
+pub async fn check_listed_name(remote: &PulsarRemote) -> Option<Checked> {
+    let cluster = &remote.cluster;
+    let name = cluster.config.cluster.as_deref()?;
+    if cluster.own_name.get().is_some() || cluster.options.trust_name {
+        return None;
+    }
+    let outcome = match cluster.admin().required().ok()?.names("clusters").await {
+        Ok(names) if names.iter().any(|it| it == name) => return None,
+        Ok(names) => {
+            let known = one_line(&names.join(", "));
+            let detail = format!(
+                "the remote knows no cluster {name}, only {known}; end its address with #NAME for its own name"
+            );
+            (Grade::Failed, detail)
+        }
+        Err(error) => unknown(error),
+    };
+    Some(Checked::new(None, "name", outcome))
 }
 
 /// Checks the retention that the remote has once it has got the source's.
