@@ -288,6 +288,9 @@ impl Subject<'_> {
     fn not_running(&self, record: &ReplicationRecord) -> Finding {
         let note = |detail: String| Reason::NotRunning.finding(detail);
         let mut found = note("no replicator is running".into());
+        if let Some(refusal) = &record.refusal {
+            return found.and(refusal.clone());
+        }
         if record.lacks_position && record.cursor.mark_delete.is_some() {
             found.detail += ", and no position is stored";
         }

@@ -60,6 +60,8 @@ pub(crate) struct ReplicationRecord {
     pub(crate) remote_address: Option<String>,
     pub(crate) paused_for: Option<Duration>,
     pub(crate) stop: Option<Stop>,
+    /// Why no replication with this source address can open the anchor. It cannot store that there.
+    pub(crate) refusal: Option<Finding>,
     /// The process that is connected to a Pulsar source's anchor, or the region's other daemon.
     pub(crate) owner: Option<String>,
     /// The anchor's note `shard`.

@@ -122,6 +122,7 @@ impl TopicSource for ClusterSource {
             let AnchorState { is_recorded, place, backlog, owner, gap, notes, progress, .. } =
                 anchor;
             let name = self.0.anchor_name(&remote);
+            let refusal = self.0.check_sender(&notes, &progress).err().map(Error::from);
             let notes = Notes::parse(&notes);
             let mark_delete = mark_delete(&ledgers, place);
             let backlog = Some(backlog + evicted.unwrap_or(0));
@@ -140,6 +141,7 @@ impl TopicSource for ClusterSource {
                 options,
                 paused_for: notes.paused_for(),
                 stop: notes.stall(),
+                refusal: refusal.as_ref().map(Error::finding),
                 shard: notes.shard.clone(),
                 read_path: notes.read_path.clone().filter(|_| owner.is_some()),
                 owner,

@@ -190,6 +190,10 @@ fn new_anchor_continues_after_the_last_copy_and_keeps_the_name_of_its_source() {
 
     let renamed = route.line("replicate", &topic).replace("#west", "&trust-name=true#wset");
     assert!(route.failure(&renamed).contains("name their source west, not wset"));
+    route.produce(&topic, 42..43);
+    let why = format!("why --region {} {topic} --json", route.west.replace("#west", "#wset"));
+    let said = route.shell.run(&why, 1).concat();
+    assert!(said.contains("name their source west, not wset"), "{said}");
 }
 
 #[test]
