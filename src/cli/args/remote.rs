@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 
 use super::common::{Confirmation, Output, RegionArg, topic};
-use super::settings::MatchArg;
+use super::settings::{ListedArg, MatchArg};
 
 #[derive(Subcommand)]
 pub(crate) enum RemoteCommand {
@@ -12,6 +12,8 @@ pub(crate) enum RemoteCommand {
     List {
         #[command(flatten)]
         at: RegionArg,
+        #[command(flatten)]
+        matching: ListedArg,
         #[command(flatten)]
         output: Output,
     },

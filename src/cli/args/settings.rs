@@ -128,6 +128,23 @@ impl MatchArg {
     }
 }
 
+/// [`MatchArg`] for a command that takes no topic names.
+#[derive(Args)]
+pub(crate) struct ListedArg {
+    /// Only the topics that match a glob with * and ?, such as 'shop/eu/*'. May be repeated
+    #[arg(long = "match", value_name = "GLOB", value_parser = glob)]
+    patterns: Vec<String>,
+    /// Leave out the topics that match a glob. May be repeated
+    #[arg(long, value_name = "GLOB", value_parser = glob)]
+    except: Vec<String>,
+}
+
+impl ListedArg {
+    pub(crate) fn globs(self) -> Globs {
+        Globs::new(self.patterns, self.except)
+    }
+}
+
 #[derive(Args)]
 pub(crate) struct ExceptArg {
     /// Leave out the topics that match a glob. May be repeated

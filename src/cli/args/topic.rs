@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use super::common::{Confirmation, Output, RegionArg, topic};
+use super::settings::ListedArg;
 use crate::config::file::{FromText, Size};
 use crate::control::protocol::Bound;
 
@@ -15,12 +16,8 @@ pub(crate) enum TopicCommand {
     List {
         #[command(flatten)]
         at: RegionArg,
-        /// Only the topics that match a glob with * and ?, such as 'shop/eu/*'. May be repeated
-        #[arg(long = "match", value_name = "GLOB", value_parser = super::settings::glob)]
-        patterns: Vec<String>,
-        /// Leave out the topics that match a glob. May be repeated
-        #[arg(long, value_name = "GLOB", value_parser = super::settings::glob)]
-        except: Vec<String>,
+        #[command(flatten)]
+        matching: ListedArg,
         #[command(flatten)]
         output: Output,
     },

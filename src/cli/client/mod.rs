@@ -36,7 +36,7 @@ use super::args::{
 use super::exit::Health;
 use super::interrupt::Interrupt;
 use crate::control::Failure;
-use crate::control::protocol::{Command, ConsumeRequest, Globs, Move, Settle};
+use crate::control::protocol::{Command, ConsumeRequest, Move, Settle};
 
 pub(crate) async fn run(command: RegionCommand, interrupt: Interrupt) -> Result<Health, Failure> {
     use RegionCommand as On;
@@ -120,8 +120,8 @@ async fn move_cursor(
 
 async fn topic(command: TopicCommand, interrupt: Interrupt) -> Result<Health, Failure> {
     let (at, output, command) = match command {
-        TopicCommand::List { at, patterns, except, output } => {
-            let command = Command::Topics.matching(Globs::new(patterns, except));
+        TopicCommand::List { at, matching, output } => {
+            let command = Command::Topics.matching(matching.globs());
             return print_response(&at.region, command, &output, interrupt, show::topics).await;
         }
         TopicCommand::Retention {

@@ -19,8 +19,9 @@ use crate::control::protocol::Command;
 
 pub(super) async fn run(command: RemoteCommand, interrupt: Interrupt) -> Result<Health, Failure> {
     match command {
-        RemoteCommand::List { at, output } => {
-            print_response(&at.region, Command::Remotes, &output, interrupt, remotes).await
+        RemoteCommand::List { at, matching, output } => {
+            let command = Command::Remotes.matching(matching.globs());
+            print_response(&at.region, command, &output, interrupt, remotes).await
         }
         RemoteCommand::Remove { at, remote, topics, matching, if_drained, confirm, output } => {
             let (run, consent) = (confirm.run(), confirm.consent());

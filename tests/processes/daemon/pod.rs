@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use georepl_tests::certificates::Authority;
 use georepl_tests::daemon::{Daemon, HTTP, TOKEN, until};
 use georepl_tests::link::Link;
+use serde_json::Value;
 
 use super::{config, to_east};
 use crate::{BINARY, Site, assert_ok, georepl, lines, run, stderr};
@@ -67,6 +68,9 @@ fn command_that_selects_no_topics_takes_those_of_the_environment() {
     assert_eq!(selected("status private"), ["private"]);
     assert_eq!(selected("replicate --to east"), ["orders", "payments", "payouts"]);
     assert_eq!(selected("replicate --to east --all"), topics);
+    let mut list = georepl(&["remote", "list", "--region", &region, "--json"]);
+    let listed = list.env("GEOREPL_MATCH", "pay*").output().unwrap().stdout;
+    assert_eq!(serde_json::from_slice::<Value>(&listed).unwrap()["remotes"][0]["topics"], 2);
     assert_eq!(selected("remote remove east --yes"), ["orders", "payments", "payouts"]);
 }
 
