@@ -227,8 +227,9 @@ impl Judge<'_> {
                 && !self.request.is_selection_explicit
                 && remote_clients.subscriptions.contains(name)
             {
-                let detail = "replicate has left it out, and the remote has its own; say with \
-                              --subscription whether to move that";
+                let detail = "replicate has left it out, and the remote has one of that name; if no \
+                              other consumer uses that, as when an earlier cutover has created it, \
+                              add --subscription '*'; otherwise select the others with --subscription";
                 self.block_subscription(name, Reason::Unchecked, detail);
             }
         }
