@@ -77,6 +77,27 @@ def test_mistake_is_refused_by_name(helm, values, cause):
     assert done.returncode == 1 and cause in done.stderr and "s3cret" not in done.stderr, done.stderr
 
 
+def with_one_null(values):
+    """Each key of the nested values, and the values that set only that key to null."""
+    for key, value in values.items():
+        yield key, {key: None}
+        if isinstance(value, dict):
+            yield from ((name, {key: inner}) for name, inner in with_one_null(value))
+
+
+def test_null_unsets_a_value_or_is_refused_by_name(helm, tmp_path):
+    (tmp_path / "monitored").write_text("serviceMonitor: {enabled: true}\nprometheusRule: {enabled: true}")
+    refused = set()
+    for key, values in with_one_null(yaml.safe_load((CHART / "values.yaml").read_text())):
+        done = helm("template georepl -f monitored", values)
+        assert "interface {}" not in done.stderr and "<nil>" not in done.stdout, values
+        if done.returncode != 0:
+            assert key in done.stderr
+            refused.add(key)
+    assert refused >= {"shards", "replicate", "subscriptions", "port"}
+    assert refused.isdisjoint({"caSecret", "certificateSecret", "podLabels", "labels"})
+
+
 @pytest.mark.parametrize(
     ("values", "budget"),
     [

@@ -3,7 +3,7 @@ The Secrets of one cluster, as YAML: for each option of its address, the Secret'
 The pod has each in /etc/georepl/SIDE-OPTION.
 */}}
 {{- define "georepl.clusterSecrets" -}}
-{{- $certificate := .clientCertificateSecret.name -}}
+{{- $certificate := (.clientCertificateSecret).name -}}
 {{- $all := dict
   "token" .tokenSecret
   "ca" .caSecret
@@ -12,7 +12,7 @@ The pod has each in /etc/georepl/SIDE-OPTION.
   "oauth2-credentials" .oauth2Secret -}}
 {{- $set := dict -}}
 {{- range $option, $secret := $all -}}
-  {{- if $secret.name }}{{ $_ := set $set $option $secret }}{{ end -}}
+  {{- if ($secret).name }}{{ $_ := set $set $option $secret }}{{ end -}}
 {{- end -}}
 {{- toYaml $set -}}
 {{- end -}}
@@ -77,7 +77,7 @@ The pod has each in /etc/georepl/SIDE-OPTION.
 {{- $http := dict
   "listen" (printf "%s:%d" $values.http.host (int $values.http.port))
   "monitor_token" "file:/etc/georepl/http-token" -}}
-{{- if $values.http.certificateSecret.name -}}
+{{- if ($values.http.certificateSecret).name -}}
   {{- $_ := merge $http (dict "cert" "file:/etc/georepl/http-cert" "key" "file:/etc/georepl/http-key") -}}
 {{- end -}}
 {{- $_ := set $config "http" $http -}}

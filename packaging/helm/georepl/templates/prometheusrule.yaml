@@ -18,7 +18,7 @@ kind: PrometheusRule
 metadata:
   name: {{ $name }}
   namespace: {{ .Release.Namespace }}
-  labels: {{- merge (include "georepl.labels" . | fromYaml) .Values.prometheusRule.labels | toYaml | nindent 4 }}
+  labels: {{- merge (include "georepl.labels" . | fromYaml) (.Values.prometheusRule.labels | default dict) | toYaml | nindent 4 }}
 spec:
   groups:
     - name: georepl

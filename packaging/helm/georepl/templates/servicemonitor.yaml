@@ -4,7 +4,7 @@ kind: ServiceMonitor
 metadata:
   name: {{ include "georepl.name" . }}
   namespace: {{ .Release.Namespace }}
-  labels: {{- merge (include "georepl.labels" . | fromYaml) .Values.serviceMonitor.labels | toYaml | nindent 4 }}
+  labels: {{- merge (include "georepl.labels" . | fromYaml) (.Values.serviceMonitor.labels | default dict) | toYaml | nindent 4 }}
 spec:
   # The alerts expect the job georepl.
   jobLabel: app.kubernetes.io/name
@@ -12,7 +12,7 @@ spec:
     matchLabels: {{- include "georepl.selector" . | nindent 6 }}
   endpoints:
     - port: http
-      scheme: {{ ternary "http" "https" (empty .Values.http.certificateSecret.name) }}
+      scheme: {{ ternary "http" "https" (empty (.Values.http.certificateSecret).name) }}
       interval: {{ .Values.serviceMonitor.interval }}
       authorization:
         credentials:

@@ -1,5 +1,5 @@
 {{- $name := include "georepl.name" . }}
-{{- $scheme := ternary "HTTP" "HTTPS" (empty .Values.http.certificateSecret.name) }}
+{{- $scheme := ternary "HTTP" "HTTPS" (empty (.Values.http.certificateSecret).name) }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -15,7 +15,7 @@ spec:
     matchLabels: {{- include "georepl.selector" . | nindent 6 }}
   template:
     metadata:
-      labels: {{- merge (include "georepl.labels" . | fromYaml) .Values.podLabels | toYaml | nindent 8 }}
+      labels: {{- merge (include "georepl.labels" . | fromYaml) (.Values.podLabels | default dict) | toYaml | nindent 8 }}
       annotations:
         # A reload could apply most changes, but only a restart lets a bad one fail the upgrade.
         checksum/config: {{ include "georepl.config" . | sha256sum | quote }}
@@ -72,7 +72,7 @@ spec:
               - secret:
                   name: {{ include "georepl.tokenSecret" . | quote }}
                   items: [{key: {{ .Values.http.tokenSecret.key | quote }}, path: http-token}]
-              {{- with .Values.http.certificateSecret.name }}
+              {{- with (.Values.http.certificateSecret).name }}
               - secret:
                   name: {{ quote . }}
                   items: [{key: tls.crt, path: http-cert}, {key: tls.key, path: http-key}]
