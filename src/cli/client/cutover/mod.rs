@@ -37,7 +37,8 @@ pub(super) async fn run(args: CutoverArgs, interrupt: Interrupt) -> Result<Healt
     let from = args.bookies.apply(from, None)?;
     let (map, run) = (args.map.into(), if args.dry_run { Run::Dry } else { Run::Real });
     let moves_all = subscriptions.iter().all(|glob| glob == "*");
-    let stop = args.stop.map(Stop::Command).or_else(|| args.confirm.then(Stop::confirm));
+    let stop =
+        args.stop.map(Stop::command).transpose()?.or_else(|| args.confirm.then(Stop::confirm));
     let request = CutoverRequest {
         to,
         map,

@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::{self, IsTerminal};
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::{Command, ExitStatus};
 use std::thread;
 
@@ -10,8 +11,9 @@ use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::control::protocol::Declaration;
-use crate::control::say;
+use crate::control::{Exit, Failure, say};
 
+const SHELL: &str = "/bin/sh";
 const PRESS_ENTER: &str =
     "press Enter once you have stopped the applications, or Ctrl-C to call the switch off";
 
@@ -29,6 +31,18 @@ struct Running {
 }
 
 impl Stop {
+    /// Fails at once, instead of after the preparation, in an image without a shell.
+    pub(super) fn command(line: String) -> Result<Self, Failure> {
+        if Path::new(SHELL).exists() {
+            return Ok(Self::Command(line));
+        }
+        let cause = format!(
+            "--stop needs {SHELL}, which this system lacks; use --confirm, and write an empty line \
+             to its input once the applications have stopped"
+        );
+        Err(Failure::new(Exit::Usage, cause))
+    }
+
     pub(super) fn confirm() -> Self {
         let (sender, lines) = mpsc::unbounded_channel();
         // A blocking task would keep the runtime from shutting down.
@@ -97,7 +111,7 @@ fn read_line() -> Option<String> {
 }
 
 async fn run(line: &str) -> io::Result<ExitStatus> {
-    let mut command = Command::new("/bin/sh");
+    let mut command = Command::new(SHELL);
     // Standard output has the report.
     command.args(["-c", line]).stdout(io::stderr());
     // Only a terminal's foreground group can ask for a password.
