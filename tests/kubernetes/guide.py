@@ -67,5 +67,5 @@ class Guide:
     def token(self):
         return self.run("kubectl get secret georepl-monitor -o go-template='{{.data.token | base64decode}}'")
 
-    def replace(self, secret, token):
-        self.api.request("PATCH", f"/secrets/{secret}", {"stringData": {"token": token}})
+    def replace(self, secret, value, key="token"):
+        self.api.request("PATCH", f"/secrets/{secret}", {"stringData": {key: value}})

@@ -30,8 +30,15 @@ def test_migration_through_rotation_rescaling_and_a_bad_upgrade_is_exact(api, no
     assert pod.get("/metrics", token) is None
     guide.replace("east", "\n")
     until("the report", lambda: all("remote-token is empty" in it.log() for it in node.pods.values()))
+    guide.replace("east", "no certificate", key="ca.crt")
+    until("the swap", lambda: all("remote-ca" in it.log() for it in node.pods.values()))
+    clusters.rig("stop", "east")
+    clusters.rig("start", "east")
     consumed += orders.consume("west", 50)
-    until("a sync with the old token", lambda: orders.backlog("east") == 150)
+    until("a sync with the old token and CA", lambda: orders.backlog("east") == 150)
+    assert "keeping the previous certificates" in pod.log()
+    assert "georepl_config_last_reload_successful 0" in pod.get("/metrics", new_token)
+    guide.replace("east", clusters.ca.read_text(), key="ca.crt")
     guide.replace("east", clusters.token("georepl", jti="rotated"))
     until("the rotation", lambda: "georepl_config_last_reload_successful 1" in pod.get("/metrics", new_token))
     assert (node.started, pod.pid()) == (started, pid)
@@ -58,6 +65,9 @@ def test_migration_through_rotation_rescaling_and_a_bad_upgrade_is_exact(api, no
     consumed += orders.consume("west", 150)
 
     cutover, *clean_up = guide.commands("Cut over")
+    code, output = guide.attempt(cutover.replace("--confirm", "--stop true"))
+    assert code == 2 and "--stop needs /bin/sh" in output
+    assert "east" in guide.run("kubectl exec georepl-0 -- georepl remote list")
     application = clusters.client("west")
     producer = application.create_producer(orders.name)
     switch = guide.spawn(cutover)
