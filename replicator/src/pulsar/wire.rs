@@ -76,6 +76,23 @@ impl Packet {
     }
 }
 
+/// Prepares `buffer` for the next read, after [`Packet::take`] has accepted its incomplete packet.
+///
+/// A message keeps its whole buffer alive, and the memory budget counts only the message. So small
+/// reads share a buffer, and a large packet gets one of its own size instead of one that doubles.
+pub(crate) fn make_room(buffer: &mut BytesMut) {
+    let packet_bytes = size(buffer).map_or(0, |(bytes, _)| SIZE_BYTES + bytes);
+    if packet_bytes <= READ_BYTES {
+        if buffer.capacity() - buffer.len() < READ_BYTES / 8 {
+            buffer.reserve(READ_BYTES);
+        }
+    } else if buffer.capacity() < packet_bytes {
+        let mut exact = BytesMut::with_capacity(packet_bytes);
+        exact.extend_from_slice(buffer);
+        *buffer = exact;
+    }
+}
+
 /// Appends a command and the pieces of its message to `out`.
 ///
 /// # Panics
@@ -165,5 +182,31 @@ fn size(bytes: &[u8]) -> Option<(usize, &[u8])> {
 }
 
 const SIZE_BYTES: usize = 4;
+const READ_BYTES: usize = 64 << 10;
 /// For a shorter payload, two more pieces in a write cost more than the copy.
 const SHARED_BYTES_MIN: usize = 512;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_messages_of_a_backlog_keep_no_larger_buffer_alive() {
+        for bytes in [100 << 10, 512 << 10, 5 << 20] {
+            let (mut stream, payload) = (BytesMut::new(), vec![7; bytes]);
+            (0..4).for_each(|_| put(&mut stream, Ping {}, &[&payload]));
+            let (mut buffer, mut messages) = (BytesMut::new(), Vec::new());
+            while !stream.is_empty() {
+                make_room(&mut buffer);
+                let room = buffer.capacity() - buffer.len();
+                assert!(room > 0);
+                buffer.extend_from_slice(&stream.split_to(room.min(stream.len())));
+                while let Some(packet) = Packet::take(&mut buffer, usize::MAX).unwrap() {
+                    assert_eq!(buffer.capacity(), 0, "the rest of a buffer for {bytes} bytes");
+                    messages.push(packet.message);
+                }
+            }
+            assert!(messages.len() == 4 && messages.iter().all(|it| *it == payload));
+        }
+    }
+}

@@ -571,7 +571,7 @@ async fn greet(
     stream.flush().await.map_err(failed)?;
     let mut buffer = BytesMut::new();
     loop {
-        match take(&mut buffer, READ_BYTES, address)?.map(|packet| packet.command) {
+        match take(&mut buffer, HANDSHAKE_BYTES_MAX, address)?.map(|packet| packet.command) {
             Some(Some(Command::Connected(connected))) => return Ok((stream, buffer, connected)),
             Some(Some(Command::Error(no))) => {
                 return Err(PulsarError::server(no.error, &no.message));
@@ -606,10 +606,7 @@ async fn fill(
     buffer: &mut BytesMut,
     address: &Address,
 ) -> Result<(), PulsarError> {
-    // Messages keep their buffer alive, so a small read must not get a new one.
-    if buffer.capacity() - buffer.len() < READ_BYTES / 8 {
-        buffer.reserve(READ_BYTES);
-    }
+    wire::make_room(buffer);
     match stream.read_buf(buffer).await {
         Ok(0) => Err(PulsarError::link(address, "the broker closed the connection")),
         Ok(_) => Ok(()),
@@ -627,7 +624,7 @@ const PROTOCOL_VERSION: i32 = 21;
 const UNASKED: u64 = 0;
 /// Enough to keep the socket's own buffer full.
 const ROOM_BYTES: usize = 512 << 10;
-const READ_BYTES: usize = 64 << 10;
+const HANDSHAKE_BYTES_MAX: usize = 64 << 10;
 /// More than the producers that are given up at once on one connection.
 const REPLIES_MAX: usize = 16_384;
 /// No broker is believed that names a higher limit: a frame is held in memory as a whole.
