@@ -3,8 +3,9 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use georepl::cursor::StartAt;
+use georepl::cursor::{Place, StartAt};
 use georepl::replicator::pulsar::wire::{self, Command, LookupKind, ServerError};
+use georepl::replicator::pulsar::{PulsarConfig, PulsarSource};
 use georepl::replicator::{Poison, Reason, StopReason};
 use georepl_tests::broker::{Broker, Deed, refusal, say};
 
@@ -118,6 +119,23 @@ async fn topic_that_breaks_every_reader_is_written_all_the_same() {
     west.publish(2, 50).await;
     drained(&west.start().await).await;
     assert_eq!(stored(&broker), [0, 1]);
+}
+
+#[tokio::test]
+async fn lookup_of_one_entry_requests_no_later_ones() {
+    let (west, broker) = West::with_broker().await;
+    west.publish(20, 50).await;
+    drained(&west.start().await).await;
+    broker.state().heard.clear();
+
+    let config = PulsarConfig { admin_url: Some("http://127.0.0.1:1".into()), ..west.east.clone() };
+    let source = PulsarSource::new(config, west.options.clone()).unwrap();
+    let wanted = "0:5".parse().unwrap();
+    let (found, _) = source.first_entry(TOPIC, Place::before(wanted)).await.unwrap().unwrap();
+    assert_eq!(found, wanted);
+    // A subscription starts at the entry before.
+    let permits = heard::<wire::Flow>(&broker).into_iter().map(|it| it.message_permits);
+    assert_eq!(permits.sum::<u32>(), 2);
 }
 
 #[tokio::test]

@@ -10,6 +10,7 @@ use georepl_cursor::{Place, Position};
 use georepl_storage::{Backoff, EntryId, LedgerId, Mailbox};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::ahead::ReadAhead;
 use super::subscription::Subscriber;
 use crate::message::Frame;
 use crate::pulsar::client::admin::{Admin, AdminError};
@@ -30,10 +31,7 @@ pub struct Reader {
     mark_delete: Option<MessageId>,
     /// The first entry that the broker delivered.
     first: Option<MessageId>,
-    /// Messages that the broker may still send. A batch may have more than that.
-    permits: i64,
-    /// How many are asked for next. Few at first, for who wants few.
-    ahead: i64,
+    ahead: ReadAhead,
     /// The broker holds delayed messages back from its subscription type.
     is_shared: bool,
     /// It has received a delayed message after later ones.
@@ -59,14 +57,13 @@ impl Reader {
         let (end, mark_delete) = seat.positions().await?;
         Ok(Self {
             is_end_doubtful: !subscriber.read_compacted && seat.connection.may_report_wrong_end(),
+            ahead: ReadAhead::new(seat.connection.config().cache()),
             seat,
             mailbox,
             at: after,
             end,
             mark_delete,
             first: None,
-            permits: 0,
-            ahead: AHEAD_FIRST,
             is_disordered: false,
             has_responded: false,
             ends_in_history: subscriber.read_compacted && mark_delete >= Some(end),
@@ -193,6 +190,12 @@ impl Reader {
         Ok(entries)
     }
 
+    /// The first entry. The broker sends no later one, because all topics may ask at once.
+    pub(crate) async fn first_entry(mut self) -> Result<Option<(MessageId, Bytes)>, PulsarError> {
+        self.ahead.disable();
+        Ok(self.read().await?.into_iter().next())
+    }
+
     /// Waits for the broker, or until it has withheld the rest, as an entry filter can. Returns
     /// false if the rest must be delayed messages.
     async fn wait(&mut self, news: &mut Vec<Heard>) -> bool {
@@ -226,9 +229,9 @@ impl Reader {
 
     fn take(&mut self, id: MessageId, entry: Bytes) -> Option<(MessageId, Bytes)> {
         let messages = Frame::parse(entry.clone()).and_then(|frame| Ok(frame.facts()?.messages()));
-        let messages = i64::from(messages.unwrap_or(1));
-        self.permits -= messages;
-        self.received += messages.unsigned_abs();
+        let messages = messages.unwrap_or(1);
+        self.ahead.received(messages, entry.len());
+        self.received += u64::from(messages);
         self.first.get_or_insert(id);
         if self.is_shared {
             self.seat.ack_each(&[id]);
@@ -237,17 +240,12 @@ impl Reader {
         self.is_disordered |= self.is_shared && self.first != Some(id) && id < self.at;
         let is_wanted = self.at < id && id <= self.end;
         self.at = self.at.max(id);
-        // So that what waits in the mailbox is bounded in bytes too.
-        self.ahead = self.ahead.min(1 + AHEAD_BYTES * messages / (1 + entry.len() as i64));
         is_wanted.then_some((id, entry))
     }
 
     fn ask_for_more(&mut self) {
-        if self.permits <= self.ahead / 2 {
-            let more = u32::try_from(self.ahead - self.permits).unwrap_or(u32::MAX);
-            self.seat.flow(more);
-            self.permits += i64::from(more);
-            self.ahead = (8 * self.ahead).min(AHEAD_MAX);
+        if let Some(permits) = self.ahead.grant() {
+            self.seat.flow(permits);
         }
     }
 }
@@ -274,9 +272,6 @@ const CONFIRMATION: Backoff = Backoff { first: Duration::from_millis(5), longest
 const CONFIRMATION_POLLS: usize = 12;
 /// More than pings account for.
 const PROGRESS_BYTES: u64 = 1 << 10;
-const AHEAD_FIRST: i64 = 16;
-const AHEAD_MAX: i64 = 100_000;
-const AHEAD_BYTES: i64 = 16 << 20;
 
 impl Reader {
     pub(crate) fn into_scan(self) -> Scan<Stored> {

@@ -403,7 +403,7 @@ impl PulsarSource {
         topic: &str,
         place: Place,
     ) -> Result<Option<(Position, Bytes)>, PulsarError> {
-        let first = self.reader(topic, id_before(place)).await?.read().await?.into_iter().next();
+        let first = self.reader(topic, id_before(place)).await?.first_entry().await?;
         Ok(first.and_then(|(id, entry)| {
             Some((place_after(id).entry_before()?, without_broker_metadata(entry)))
         }))
