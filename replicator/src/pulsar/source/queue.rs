@@ -192,6 +192,14 @@ impl Queue {
         true
     }
 
+    /// The size of a large entry that is kept for a rewind, while no read waits for the next one.
+    ///
+    /// It counts as prefetched. Otherwise each stalled topic would hold a second one.
+    pub(super) fn kept_bytes(&self) -> usize {
+        let is_kept = self.recent_bytes > REWIND_BYTES && self.waiting.is_none();
+        if is_kept { self.recent_bytes } else { 0 }
+    }
+
     /// The entry at which the machine must restart after a rewind.
     pub(super) fn take_dropped(&mut self) -> Option<Position> {
         self.dropped.take()
@@ -252,6 +260,39 @@ impl Queue {
             || (self.recent_bytes > REWIND_BYTES && self.recent.len() > 1)
         {
             self.recent_bytes -= self.recent.pop_front().map_or(0, |bytes| bytes.len());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::pulsar::client::ledgers::ORIGIN;
+
+    struct Discard;
+
+    impl ReadSink for Discard {
+        fn read_completed(&self, _: ReadId, _: ReadOutcome<Entry>) {}
+    }
+
+    #[test]
+    fn large_entry_counts_as_prefetched_until_the_next_read_or_its_acknowledgement() {
+        for (bytes, kept) in [(REWIND_BYTES, 0), (REWIND_BYTES + 1, REWIND_BYTES + 1)] {
+            let mut queue = Queue::new(ORIGIN, Progress::default());
+            let read = |queue: &mut Queue| {
+                queue.read(ReadLimits { entries: 1, bytes: 1 }, Arc::new(Discard)).unwrap();
+            };
+            let at = "3:0".parse().unwrap();
+            queue.extend(&mut vec![(at, vec![0; bytes].into())], Place::after(at));
+            read(&mut queue);
+            assert_eq!((queue.ready_bytes, queue.kept_bytes()), (0, kept));
+
+            read(&mut queue);
+            assert_eq!(queue.kept_bytes(), 0);
+            queue.end_read(ReadOutcome::Cancelled);
+            assert_eq!(queue.kept_bytes(), kept);
+            queue.acknowledge(Offset::ZERO.plus(1), Some(at)).unwrap();
+            assert_eq!(queue.kept_bytes(), 0);
         }
     }
 }

@@ -774,9 +774,10 @@ impl Session {
 
     /// Opens and closes the reader, and sends it permits.
     async fn regulate(&mut self) -> Result<(), CursorError> {
-        let (is_wanted, buffered, backlog) = {
+        let (is_wanted, buffered, kept, backlog) = {
             let queue = self.shared.queue.lock();
-            (queue.is_wanted && !self.record.is_blocked(), queue.ready_bytes, queue.backlog())
+            let is_wanted = queue.is_wanted && !self.record.is_blocked();
+            (is_wanted, queue.ready_bytes, queue.kept_bytes(), queue.backlog())
         };
         let pool = &self.anchor.source.prefetch;
         if self.bookies.as_mut().is_some_and(|bookies| bookies.take_over(pool)) {
@@ -785,7 +786,7 @@ impl Session {
             self.shared.wake.notify_one();
         }
         if let Some(bookies) = self.bookies.as_mut().filter(|it| it.is_open()) {
-            if !(is_wanted && bookies.regulate(buffered)) {
+            if !(is_wanted && bookies.regulate(buffered, kept)) {
                 self.close_reader();
             }
             return Ok(());
@@ -801,7 +802,7 @@ impl Session {
         }
         let permits = match backlog {
             0 => reader.prefetch.grant_at_tail(),
-            _ => reader.prefetch.grant(buffered),
+            _ => reader.prefetch.grant(buffered + kept),
         };
         if let Some(permits) = permits {
             reader.seat.flow(permits);

@@ -198,10 +198,11 @@ impl BookieReader {
         self.markers.remove(&entry)
     }
 
-    /// Permits more reads while `buffered` bytes wait. Returns false if too many have arrived.
-    pub(super) fn regulate(&mut self, buffered: usize) -> bool {
+    /// Permits more reads while `buffered` bytes wait, and `kept` ones are held for a rewind. Returns
+    /// false if too many have arrived.
+    pub(super) fn regulate(&mut self, buffered: usize, kept: usize) -> bool {
         let Some((prefetch, permits)) = &mut self.flow else { return true };
-        permits.add_permits(prefetch.grant(buffered).unwrap_or(0) as usize);
+        permits.add_permits(prefetch.grant(buffered + kept).unwrap_or(0) as usize);
         !prefetch.overflows(buffered)
     }
 
