@@ -103,9 +103,17 @@ class Orders:
         client.close()
         return numbers
 
+    def stats(self, cluster: str) -> Any:
+        return self.clusters.admin(cluster, "GET", f"persistent/{self.name}/partitioned-stats")
+
     def subscriptions(self, cluster: str) -> Any:
-        return self.clusters.admin(cluster, "GET", f"persistent/{self.name}/partitioned-stats")["subscriptions"]
+        return self.stats(cluster)["subscriptions"]
 
     def backlog(self, cluster: str, subscription: str = "billing") -> int | None:
-        backlog = self.subscriptions(cluster).get(subscription, {}).get("msgBacklog")
-        return None if backlog is None else int(backlog)
+        """None unless every partition has the subscription."""
+        # Pulsar 3.0's own total can omit partitions when their subscriptions differ, as georepl's readers do.
+        stats = self.stats(cluster)
+        found = [it["subscriptions"].get(subscription) for it in stats["partitions"].values()]
+        if len(found) < stats["metadata"]["partitions"] or None in found:
+            return None
+        return sum(int(it["msgBacklog"]) for it in found)
