@@ -7,9 +7,10 @@ from common import until
 from guide import Guide
 
 PARTITIONS = 100
+BACKLOG_MIB = 1280
 
 
-@pytest.mark.parametrize(("limit_mib", "message_kib"), [(512, 16), (512, 512), (1024, 16)])
+@pytest.mark.parametrize(("limit_mib", "message_kib"), [(512, 16), (512, 512), (1024, 16), (1024, 2048)])
 def test_peak_with_a_frozen_remote_is_below_the_limit(api, node, clusters, tmp_path, capsys, limit_mib, message_kib):
     tenant = f"frozen-{limit_mib}-{message_kib}"
     orders = clusters.create(tenant, PARTITIONS)
@@ -23,22 +24,22 @@ def test_peak_with_a_frozen_remote_is_below_the_limit(api, node, clusters, tmp_p
         text = until("the metrics", lambda: pod.get("/metrics", token))
         return sum(map(float, re.findall(rf"^georepl_{metric}\S* (\S+)$", text, re.MULTILINE)))
 
-    def publish(mib):
-        orders.publish((mib << 10) // message_kib, message_kib << 10)
+    def count(mib):
+        return (mib << 10) // message_kib
 
     def drain():
         until("the backlog to drain", lambda: orders.backlog("west", "georepl.east") == 0, seconds=600)
 
     # Traffic opens the sessions, and raises their send limits.
     until("the replications", lambda: total("replication_connected") == PARTITIONS, seconds=600)
-    publish(48)
+    orders.publish(max(count(48), PARTITIONS), message_kib << 10)
     drain()
     clusters.rig("pause", "east")
     try:
         used = 0
-        # Twice the budget.
-        for _ in range(limit_mib // 128):
-            publish(64)
+        # More than the limit, so a daemon that holds the backlog fails.
+        for _ in range(BACKLOG_MIB // 128):
+            orders.publish(count(128), message_kib << 10)
             used = max(used, total("memory_budget_used_bytes"))
         until("the receipt timeout", lambda: total("replication_connected") == 0)
     finally:
