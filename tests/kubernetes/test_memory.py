@@ -8,6 +8,8 @@ from guide import Guide
 
 PARTITIONS = 100
 BACKLOG_MIB = 1280
+# The program, the prefetch pools, and what the allocator has not returned yet.
+OVERHEAD_MIB = 256
 
 
 @pytest.mark.parametrize(("limit_mib", "message_kib"), [(512, 16), (512, 512), (1024, 16), (1024, 2048)])
@@ -48,4 +50,5 @@ def test_peak_with_a_frozen_remote_is_below_the_limit(api, node, clusters, tmp_p
     peak_mib = int(pod.status()["VmHWM"].split()[0]) >> 10
     with capsys.disabled():
         print(f"\n{tenant}: budget in use {used / 2**20:.0f} MiB, peak {peak_mib} MiB")
-    assert used > 0 and peak_mib < limit_mib
+    expected_mib = limit_mib / 4 + PARTITIONS * message_kib / 1024 + OVERHEAD_MIB
+    assert used > 0 and peak_mib < expected_mib < limit_mib
