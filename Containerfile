@@ -1,4 +1,4 @@
-# docker build -f Containerfile -t georepl:0.1.4 .
+# docker build -f Containerfile -t georepl:0.1.5 .
 FROM rust:1.95-slim-bookworm AS build
 WORKDIR /src
 COPY . .

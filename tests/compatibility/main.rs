@@ -39,7 +39,7 @@ fn each_release(name: &str) -> impl Iterator<Item = (String, Vec<Value>)> {
 
 impl Regions {
     /// The regions `west` and `east` of each release.
-    fn all() -> [Self; 4] {
+    fn all() -> [Self; 5] {
         released::in_each_release("regions.tar.gz").map(|archive| Self::of(&archive))
     }
 

@@ -19,3 +19,7 @@ mod of_0_1_2 {
 mod of_0_1_3 {
     include!("../fixtures/released/0.1.3/api.rs");
 }
+
+mod of_0_1_4 {
+    include!("../fixtures/released/0.1.4/api.rs");
+}

@@ -111,3 +111,18 @@ fn linked_bookie_has_its_replicas() {
         regions.stdout("ledger check --region west 0");
     }
 }
+
+#[test]
+fn stored_loss_is_reported_with_the_remotes_address_and_a_stored_resend_is_completed() {
+    let regions = Regions::of("0.1.4/operated.tar.gz");
+    let why = regions.command("why --region west lost").output().expect("the binary runs");
+    let why = String::from_utf8_lossy(&why.stdout);
+    assert!(why.contains("remote-behind") && why.contains("/north persistent://"), "{why}");
+
+    // The cursor of `late` was created after the first two of its four entries.
+    regions.stdout("replicate --from west --to north late");
+    assert_eq!(regions.stdout("consume --region north late"), "one\ntwo\n");
+    regions.stdout("resend --region west --remote north lost --yes");
+    regions.stdout("replicate --from west --to north lost");
+    assert_eq!(regions.stdout("consume --region north lost"), "one\ntwo\n");
+}

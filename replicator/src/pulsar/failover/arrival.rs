@@ -180,6 +180,22 @@ mod tests {
     }
 
     #[test]
+    fn go_and_failover_of_release_0_1_4_are_read_whole() {
+        let read = |file: &str| {
+            let fixtures = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/fixtures/released");
+            std::fs::read_to_string(format!("{fixtures}/0.1.4/{file}")).unwrap()
+        };
+        let go = json!({"georepl.moved-from.west": read("cutover.json")});
+        let failover = read("failover.json").parse::<Value>().unwrap()["topic"].take();
+        for (properties, is_failover) in [(go, false), (failover, true)] {
+            let arrival = &Arrival::all_in(&properties)["west"];
+            assert_eq!(arrival.switch.unwrap().is_failover(), is_failover);
+            assert!(arrival.moves["keep"].remote.is_some());
+            assert_eq!(json!(arrival).to_string(), properties["georepl.moved-from.west"]);
+        }
+    }
+
+    #[test]
     fn stored_record_of_a_two_way_replication_is_read_and_written_unchanged() {
         let stored = STORED.replace("}}}", r#"}},"is_two_way":true}"#);
         let arrival: Arrival = serde_json::from_str(&stored).unwrap();

@@ -89,11 +89,13 @@ impl Records {
 mod tests {
     use super::*;
 
-    /// Every later release must read it.
     #[test]
-    fn stored_form_is_stable() {
-        let stored = r#"{"remote_topic":"persistent://c/d/t","topic":"persistent://a/b/t"}"#;
-        let Sibling { topic, remote_topic } = serde_json::from_str(stored).unwrap();
-        assert_eq!([topic, remote_topic], ["persistent://a/b/t", "persistent://c/d/t"]);
+    fn property_of_release_0_1_4_is_read() {
+        let file = "/../tests/fixtures/released/0.1.4/failover.json";
+        let stored = std::fs::read_to_string(env!("CARGO_MANIFEST_DIR").to_owned() + file).unwrap();
+        let stored: serde_json::Value = stored.parse().unwrap();
+        let property = stored["namespace"][format!("{PROPERTY}west")].as_str().unwrap();
+        let Sibling { topic, remote_topic } = serde_json::from_str(property).unwrap();
+        assert_eq!([topic, remote_topic], ["persistent://public/standby/orders"; 2]);
     }
 }

@@ -223,13 +223,22 @@ mod tests {
     #[test]
     fn records_of_releases_still_claim_their_values() {
         let fixtures = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/fixtures/released");
-        for release in ["0.1.2", "0.1.3"] {
+        for release in ["0.1.2", "0.1.3", "0.1.4"] {
             let stored =
                 std::fs::read_to_string(format!("{fixtures}/{release}/provenance.json")).unwrap();
             let state = State { own: [("k".into(), stored)].into(), ..State::default() };
             let claims = json!(state.claims(&state.provenance("k")));
             assert_eq!(claims["maxProducersPerTopic"]["copied"], digest(&json!(7)));
         }
+    }
+
+    #[test]
+    fn record_of_release_0_1_4_has_its_waiting_values() {
+        let file = "/../tests/fixtures/released/0.1.4/provenance.json";
+        let stored = std::fs::read_to_string(env!("CARGO_MANIFEST_DIR").to_owned() + file).unwrap();
+        let record: Provenance = serde_json::from_str(&stored).unwrap();
+        assert_eq!(json!(record.waiting), json!({"messageTTL": 86_400}));
+        assert_eq!(json!(record).to_string(), stored);
     }
 
     #[test]

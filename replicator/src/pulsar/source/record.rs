@@ -325,9 +325,14 @@ mod tests {
     #[test]
     fn records_of_releases_are_read_whole() {
         let fixtures = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/fixtures/released");
-        for (release, entries, notes) in [("0.1.1", 5, 2), ("0.1.2", 6, 21), ("0.1.3", 6, 21)] {
-            let stored =
-                std::fs::read_to_string(format!("{fixtures}/{release}/anchor.json")).unwrap();
+        for (file, entries, notes) in [
+            ("0.1.1/anchor.json", 5, 2),
+            ("0.1.2/anchor.json", 6, 21),
+            ("0.1.3/anchor.json", 6, 21),
+            ("0.1.4/anchor.json", 6, 24),
+            ("0.1.4/two-way.json", 6, 4),
+        ] {
+            let stored = std::fs::read_to_string(format!("{fixtures}/{file}")).unwrap();
             let record = Record::decode(&stored).unwrap();
             assert_eq!((record.place.entries, record.notes.len()), (entries, notes));
             assert_eq!(record.encode(), stored);

@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::super::SHARED;
 use super::{Route, rest};
 
-/// The fields that contain wording or depend on a ledger ID, and the size, which includes producer names.
+/// The fields that contain wording or a time, or depend on a ledger ID, and the size, which includes producer names.
 const VARYING: &[&str] = &[
     ".partitions.warnings",
     ".remedy",
@@ -18,6 +18,10 @@ const VARYING: &[&str] = &[
     ".findings.last",
     ".replicated",
     ".bytes",
+    ".estimate",
+    ".newest_copy_ms",
+    // The warnings of an undo, which are listed by topic.
+    "/orders",
 ];
 
 #[test]
