@@ -9,7 +9,8 @@ pub use crate::finding::{
     split,
 };
 use crate::manager::assess::{Reason, paused};
-use crate::manager::{Manager, Progress, Remote, Snapshot};
+use crate::manager::{Manager, Pattern, Progress, Remote, Snapshot};
+pub use crate::source::Carry;
 
 /// For the commands that are suggested without a report's selection.
 pub fn scope(manager: &Manager) -> Scope {
@@ -23,6 +24,15 @@ pub fn unowned(manager: &Manager) -> Option<String> {
 /// A region stores the address, and suggests it in a `replicate` command.
 pub fn with_address(remote: Remote, address: String) -> Remote {
     remote.with_address(address)
+}
+
+pub fn with_carry(remote: Remote, carry: Carry) -> Remote {
+    remote.with_carry(carry)
+}
+
+/// The remote of a command that starts the replications of these topics itself.
+pub fn selecting(remote: &Remote, patterns: Vec<Pattern>, topics: &[String]) -> Remote {
+    remote.selecting(patterns, topics)
 }
 
 /// The `given` address, or where a region has last reached the remote. `None` if a running replication
@@ -103,5 +113,7 @@ pub fn finding_of_blocker(blocker: &crate::admin::Blocker, remote: &str) -> Find
 pub use crate::admin::cutover::undo::{UndoReport, undo};
 #[cfg(feature = "pulsar")]
 pub use crate::admin::failover::{Failover, FailoverPartition, FailoverReport};
+#[cfg(feature = "pulsar")]
+pub use crate::admin::policies::merge_shared;
 #[cfg(feature = "pulsar")]
 pub use crate::manager::pulsar::check_with_refusals;

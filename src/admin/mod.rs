@@ -11,7 +11,7 @@ pub(crate) mod cutover;
 pub(crate) mod failover;
 mod ledgers;
 #[cfg(feature = "pulsar")]
-mod policies;
+pub(crate) mod policies;
 #[cfg(feature = "pulsar")]
 mod pulsar;
 mod quarantine;

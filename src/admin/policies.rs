@@ -22,7 +22,7 @@ impl Admin {
         topics: &'a [String],
     ) -> BoxFuture<'a, Result<Vec<PolicyFinding>, Error>> {
         async move {
-            let sync = PolicySync::new(self.source(), remote.clone(), false);
+            let sync = PolicySync::new(self.source(), self.for_selection(remote, topics), false);
             self.examine_policies(&sync, &self.selection(topics).await?, Some(topics)).await?;
             Ok(sync.findings())
         }
@@ -40,7 +40,7 @@ impl Admin {
         topics: &'a [String],
     ) -> BoxFuture<'a, Result<Vec<PolicyFinding>, Error>> {
         async move {
-            let sync = PolicySync::new(self.source(), remote.clone(), true);
+            let sync = PolicySync::new(self.source(), self.for_selection(remote, topics), true);
             let partitions = self.selection(topics).await?;
             self.examine_policies(&sync, &partitions, Some(topics)).await?;
             sync.hold(&partitions).await;
@@ -80,8 +80,34 @@ impl Admin {
         }
     }
 
+    /// The remote of an operation on these topics, or on all if none is given.
+    pub(super) fn for_selection(&self, remote: &Remote, topics: &[String]) -> Remote {
+        let is_all = topics.is_empty() && self.patterns.is_empty();
+        let all = is_all.then(|| Pattern::unchecked("*"));
+        remote.selecting(self.patterns.iter().cloned().chain(all).collect(), topics)
+    }
+
     /// The partitions of these topics, or of all if none is given.
     pub(super) async fn selection(&self, topics: &[String]) -> Result<Vec<String>, Error> {
         if topics.is_empty() { self.topics().await } else { self.partitions_of(topics).await }
     }
+}
+
+/// Makes one finding of all the settings that a shared namespace does not get. It has no values.
+pub fn merge_shared<'a>(findings: impl Iterator<Item = &'a PolicyFinding>) -> Vec<PolicyFinding> {
+    let mut merged = Vec::<PolicyFinding>::new();
+    for finding in findings {
+        let is_alike = |other: &&mut PolicyFinding| {
+            !other.shared_with.is_empty()
+                && (&other.resource, &other.detail) == (&finding.resource, &finding.detail)
+        };
+        match merged.iter_mut().find(is_alike) {
+            Some(first) => {
+                first.setting += &format!(", {}", finding.setting);
+                (first.source, first.remote) = (None, None);
+            }
+            None => merged.push(finding.clone()),
+        }
+    }
+    merged
 }

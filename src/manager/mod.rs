@@ -30,6 +30,7 @@ mod replication;
 mod restore;
 mod retries;
 mod rules;
+mod selected;
 pub(crate) mod shard;
 pub(crate) mod slots;
 mod stall;
@@ -334,6 +335,9 @@ impl Manager {
         options: Options,
     ) -> Result<Replication, Error> {
         remote.names.check(topic)?;
+        if remote.carry.policies {
+            remote.selected.add(topic);
+        }
         let quota = self.0.context.quota(remote.name());
         let replication = self.0.context.start(topic.into(), remote, options)?;
         remote.rate.into_iter().for_each(|rate| quota.limiter.set(rate));

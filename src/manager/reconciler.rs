@@ -186,6 +186,9 @@ impl Task {
                 quota
             });
             self.quotas = quotas.collect();
+            for remote in &rules.remotes {
+                remote.selected.set_patterns(rules.patterns_to(remote.name()));
+            }
             *context.patterns.lock() = rules.patterns();
             context.sharding.get().inspect(|it| it.select(rules.globs()));
             // The topics that a wider listing adds are not new.

@@ -13,8 +13,11 @@ use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
 use super::log_limit::LogLimit;
 use super::names::NameMap;
 use super::options::Options;
+use super::selected::Selected;
 use crate::error::Error;
+use crate::pattern::Pattern;
 use crate::region::Region;
+use crate::source::Carry;
 
 /// The number of replications to one remote that open their topics concurrently.
 const CONCURRENT_STARTS: u32 = 32;
@@ -34,10 +37,9 @@ pub struct Remote {
     pub(super) rate: Option<Rate>,
     pub(crate) names: NameMap,
     pub(super) diagnostics: Option<Arc<dyn Diagnostics>>,
-    /// Patterns for subscription names.
-    pub(crate) subscriptions: Vec<String>,
-    pub(crate) policies: bool,
-    pub(crate) permissions: bool,
+    pub(crate) carry: Carry,
+    /// The clones share it, so that new rules reach the running replications.
+    pub(crate) selected: Arc<Selected>,
     /// The warning that an earlier run copied the policies is logged for one topic only.
     pub(super) policies_notice: Arc<Once>,
     /// The state of a Pulsar cluster or a backup. The module `pulsar` has its type, and imports this module.
@@ -97,9 +99,8 @@ impl Remote {
             rate: None,
             names: NameMap::default(),
             diagnostics: None,
-            subscriptions: Vec::new(),
-            policies: false,
-            permissions: false,
+            carry: Carry::default(),
+            selected: Arc::default(),
             policies_notice: Arc::new(Once::new()),
             pulsar: None,
         }
@@ -157,14 +158,25 @@ impl Remote {
         Self { unrecorded_address: Arc::new(Mutex::new(Some(address))), ..self }
     }
 
+    pub(crate) fn with_carry(self, carry: Carry) -> Self {
+        Self { carry, ..self }
+    }
+
+    /// The same remote, for a command that has selected these topics.
+    pub(crate) fn selecting(&self, patterns: Vec<Pattern>, topics: &[String]) -> Self {
+        let selected = Selected::default();
+        selected.set_patterns(patterns);
+        topics.iter().for_each(|topic| selected.add(topic));
+        Self { selected: Arc::new(selected), ..self.clone() }
+    }
+
     /// Whether a replication to `other` can continue as one to this remote.
     pub(super) fn is_same(&self, other: &Self) -> bool {
         self.name == other.name
             && Arc::ptr_eq(&self.producer, &other.producer)
             && self.limits == other.limits
             && self.names == other.names
-            && self.subscriptions == other.subscriptions
-            && (self.policies, self.permissions) == (other.policies, other.permissions)
+            && self.carry == other.carry
     }
 
     pub(super) fn config(&self, region: &str, topic: &str, options: &Options) -> ReplicatorConfig {
@@ -176,10 +188,10 @@ impl Remote {
     /// Checks the names and the limits.
     pub(super) fn check(&self, region: &str, options: &Options) -> Result<(), Error> {
         Self::check_name(region, &self.name)?;
-        if !self.subscriptions.is_empty() && self.pulsar.is_none() {
+        if !self.carry.subscriptions.is_empty() && self.pulsar.is_none() {
             return Err(Error::invalid("subscriptions need Pulsar or a region as the remote"));
         }
-        if self.policies && self.pulsar.is_none() {
+        if self.carry.policies && self.pulsar.is_none() {
             return Err(Error::invalid("policies need Pulsar or a region as the remote"));
         }
         self.config(region, "any topic", options).validate().map_err(Error::invalid)

@@ -172,6 +172,14 @@ impl Rules {
         })
     }
 
+    /// The patterns of the rules for one remote, each with its exceptions.
+    pub(super) fn patterns_to(&self, remote: &str) -> Vec<Pattern> {
+        let rules = self.rules.iter().filter(|rule| rule.to.iter().any(|name| name == remote));
+        let with_exceptions =
+            |rule: &Rule| rule.except.iter().cloned().fold(rule.pattern.clone(), Pattern::without);
+        rules.map(with_exceptions).collect()
+    }
+
     /// Patterns that cover every topic that the rules or the policy can select.
     pub(super) fn patterns(&self) -> Vec<Pattern> {
         match self.policy {

@@ -2,6 +2,7 @@
 //!
 //! A source reports what it has stored, and changes cursors. It decides nothing about health.
 
+mod carry;
 #[cfg(feature = "pulsar")]
 mod messages;
 mod mode;
@@ -22,6 +23,7 @@ use georepl_replicator::pulsar::PulsarSource;
 use georepl_replicator::verify::{Scan, Stored};
 use georepl_replicator::{Replicator, SchemaSource};
 
+pub use self::carry::Carry;
 #[cfg(feature = "pulsar")]
 pub(crate) use self::messages::select;
 pub use self::mode::Mode;

@@ -6,6 +6,8 @@ use georepl_cursor::Progress;
 use georepl_replicator::filter::Scope;
 use georepl_replicator::source::{LogSource, SourceError};
 
+use super::Carry;
+
 const PREFIX: &str = "run.";
 const TOPIC: &str = "run.topic/";
 const SUBSCRIPTION: &str = "run.subscription/";
@@ -13,6 +15,7 @@ const FORWARDS: &str = "run.forward";
 const WAS_RESTORE: &str = "run.restore";
 const POLICIES: &str = "run.policies";
 const PERMISSIONS: &str = "run.permissions";
+const SHARED_NAMESPACE: &str = "run.shared-namespace/";
 /// A seek removes it, like every property of a restore.
 pub(crate) const RESTORES: &str = "restore.unfinished";
 
@@ -21,10 +24,8 @@ pub(crate) struct RunOptions {
     /// The topic's name at the remote. Earlier releases may not have stored it.
     pub(crate) topic: Option<String>,
     pub(crate) forwards: bool,
-    pub(crate) policies: bool,
-    pub(crate) permissions: bool,
-    /// Patterns for subscription names, sorted.
-    pub(crate) subscriptions: Vec<String>,
+    /// Its subscriptions are sorted.
+    pub(crate) carry: Carry,
     /// A restore into Pulsar has not moved its subscriptions yet.
     pub(crate) restores: bool,
     /// The last run to a region had `--restore`, and no seek has ended that restore.
@@ -44,9 +45,12 @@ impl RunOptions {
         Self {
             topic: after(TOPIC).next(),
             forwards: progress.others.contains_key(FORWARDS),
-            policies: progress.others.contains_key(POLICIES),
-            permissions: progress.others.contains_key(PERMISSIONS),
-            subscriptions: after(SUBSCRIPTION).collect(),
+            carry: Carry {
+                subscriptions: after(SUBSCRIPTION).collect(),
+                policies: progress.others.contains_key(POLICIES),
+                permissions: progress.others.contains_key(PERMISSIONS),
+                shared_namespaces: after(SHARED_NAMESPACE).collect(),
+            },
             restores: progress.others.contains_key(RESTORES),
             was_restore: progress.others.contains_key(WAS_RESTORE)
                 && Scope::of(progress, false).restore_before.is_some(),
@@ -71,17 +75,19 @@ impl RunOptions {
 
     fn write(&self, progress: &mut Progress) {
         progress.others.retain(|name, _| !name.starts_with(PREFIX));
-        let topic = self.topic.iter().map(|name| format!("{TOPIC}{name}"));
-        let globs = self.subscriptions.iter().map(|glob| format!("{SUBSCRIPTION}{glob}"));
+        let mut add = |prefix: &str, text: &str| {
+            progress.others.insert(format!("{prefix}{text}"), 1);
+        };
+        self.topic.iter().for_each(|name| add(TOPIC, name));
+        self.carry.subscriptions.iter().for_each(|glob| add(SUBSCRIPTION, glob));
+        self.carry.shared_namespaces.iter().for_each(|name| add(SHARED_NAMESPACE, name));
         let flags = [
             (self.forwards, FORWARDS),
             (self.was_restore, WAS_RESTORE),
-            (self.policies, POLICIES),
-            (self.permissions, PERMISSIONS),
+            (self.carry.policies, POLICIES),
+            (self.carry.permissions, PERMISSIONS),
         ];
-        let names =
-            topic.chain(globs).chain(flags.into_iter().filter(|it| it.0).map(|it| it.1.to_owned()));
-        progress.others.extend(names.map(|name| (name, 1)));
+        flags.into_iter().filter(|(is_set, _)| *is_set).for_each(|(_, name)| add(name, ""));
     }
 
     /// The option `--map`, if it is needed. The topics of a renamed namespace get the same one.
@@ -104,19 +110,9 @@ impl RunOptions {
     /// The options of `replicate` that repeat them.
     pub(crate) fn arguments(&self, topic: &str) -> Vec<String> {
         let mut words = self.mapping(topic);
-        for glob in &self.subscriptions {
-            match glob.as_str() {
-                "*" => words.push("--subscriptions".to_owned()),
-                _ => words.extend(["--subscription".to_owned(), glob.clone()]),
-            }
-        }
-        let flags = [
-            (self.policies, "--policies"),
-            (self.permissions, "--permissions"),
-            (self.forwards, "--forward"),
-            (self.restores || self.was_restore, "--restore"),
-        ];
-        words.extend(flags.into_iter().filter(|it| it.0).map(|it| it.1.to_owned()));
+        words.extend(self.carry.options().concat().into_iter().map(String::from));
+        words.extend(self.forwards.then(|| "--forward".into()));
+        words.extend((self.restores || self.was_restore).then(|| "--restore".into()));
         words
     }
 }

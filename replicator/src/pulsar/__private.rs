@@ -20,6 +20,7 @@ pub use super::failover::sync::{
     CutoverSync, Journal, Purpose, Round, advance_with, checkpoint_of, follow_replicator,
     has_found_no_record,
 };
+pub use super::failover::trace::{MovedFrom, Trace};
 pub use super::failover::undo::{Objection, UndoPlan};
 pub use super::failover::workload::ReadTimes;
 use super::failover::{
@@ -29,8 +30,10 @@ pub use super::index::checkpoint::Checkpoint;
 pub use super::index::copies::CopyIndex;
 pub use super::index::echoes::{EchoIndex, StoredEchoes};
 use super::index::registry::register;
+pub use super::policies::origins::{Origins, topics_in};
+pub use super::policies::sharing::{NAMED_MAX, Questions, hold_shared};
 pub use super::policies::waiting::Waiting;
-use super::policies::{Policies, PolicyFinding, Question, Resource, Rules, Settings};
+use super::policies::{Policies, PolicyFinding, Resource, Rules, Settings};
 pub use super::read::tail::Tail;
 use super::source::{CursorError, Machine, TopicState};
 use super::{PulsarCursor, PulsarError, PulsarRemote, PulsarSource, Threat};
@@ -146,16 +149,16 @@ pub fn resume_sync(synced: &mut Synced, time_ms: u64) {
     synced.resume(Some(time_ms));
 }
 
-/// As [`Policies::apply`], but it changes nothing if the resource `is_switched`.
+/// As [`Policies::apply`], but the answers to the `questions` can prevent a change.
 pub async fn apply_unless(
     policies: &Policies,
     cluster: &str,
     resource: &Resource,
     source: &Settings,
     rules: &Rules<'_>,
-    is_switched: Question<'_>,
+    questions: Questions<'_>,
 ) -> Result<Vec<PolicyFinding>, PulsarError> {
-    policies.apply_unless(cluster, resource, source, rules, is_switched).await
+    policies.apply_unless(cluster, resource, source, rules, questions).await
 }
 
 /// Tells a replication's gauges how current their knowledge of a Pulsar source is.

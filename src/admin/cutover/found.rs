@@ -8,6 +8,7 @@ use super::mode::{Mode, Phase, Request};
 use super::report::{Blocker, BlockerReason as Reason};
 use super::step::Check;
 use super::verdict::{decide, unreached};
+use crate::admin::policies::merge_shared;
 use crate::error::{Error, ErrorKind};
 
 #[derive(Clone, Default)]
@@ -96,7 +97,8 @@ impl Found {
             matches!(it.outcome, Held | Unsupported | Failed)
                 || (it.outcome == Pending && mode != Mode::Rehearse)
         };
-        self.policies.done().into_iter().flatten().filter(is_missing).map(|it| {
+        let missing = self.policies.done().into_iter().flatten().filter(is_missing);
+        merge_shared(missing).into_iter().map(|it| {
             let detail = format!("{}: {}", it.setting.escape_debug(), it.detail);
             Blocker::new(Reason::Policies, Some(&it.resource), detail)
         })

@@ -20,7 +20,6 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 
 use self::driver::Run;
-use self::implied::Flags;
 use self::machine::Machine;
 use self::mode::{Mode, Request, Scope};
 pub use self::report::{
@@ -31,6 +30,7 @@ use self::verdict::decide;
 use super::Admin;
 use crate::error::Error;
 use crate::manager::Remote;
+use crate::source::Carry;
 
 const NOT_CARRIED: [&str; 4] = [
     "message IDs",
@@ -57,17 +57,18 @@ impl Admin {
         options: &'a CutoverOptions,
     ) -> BoxFuture<'a, Result<Cutover, Error>> {
         async move {
-            let is_selection_explicit = !remote.subscriptions.is_empty();
+            let is_selection_explicit = !remote.carry.subscriptions.is_empty();
+            let remote = self.for_selection(remote, topics);
             let remote = &match is_selection_explicit {
-                true => remote.clone(),
-                false => remote.clone().subscriptions(vec!["*".into()]),
+                true => remote,
+                false => remote.subscriptions(vec!["*".into()]),
             };
             let request = Request {
                 mode: Mode::of(options),
                 scope: if options.consumers_only { Scope::Consumers } else { Scope::All },
                 source: self.manager.name(),
                 remote: remote.name(),
-                selection: &remote.subscriptions,
+                selection: &remote.carry.subscriptions,
                 is_selection_explicit,
                 accepted: &options.accept,
                 is_full: options.full,
@@ -114,7 +115,7 @@ fn answer(run: &Run<'_>, request: Request<'_>, machine: &Machine<'_>) -> Cutover
     }
 }
 
-fn omitted(flags: &[Flags]) -> Option<&'static str> {
+fn omitted(flags: &[Carry]) -> Option<&'static str> {
     let flags = || flags.iter();
     match (flags().any(|it| it.policies), flags().all(|it| it.policies)) {
         (false, _) => Some("policies, properties and permissions"),

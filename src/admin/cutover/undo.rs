@@ -54,16 +54,18 @@ pub async fn undo(
 ) -> Result<UndoReport, Error> {
     let (source, client) = super::driver::clusters(admin, remote)?;
     admin.manager.check_remote_name(remote.name())?;
-    if !options.consumers_only && !remote.subscriptions.is_empty() {
+    if !options.consumers_only && !remote.carry.subscriptions.is_empty() {
         return Err(Error::invalid(
             "--undo calls a whole switch off; --subscription needs --consumers-only here",
         ));
     }
-    let is_selected =
-        |name: &str| remote.subscriptions.is_empty() || selects(&remote.subscriptions, name);
+    let is_selected = |name: &str| {
+        remote.carry.subscriptions.is_empty() || selects(&remote.carry.subscriptions, name)
+    };
     let stage = if options.consumers_only { Stage::Consumers(&is_selected) } else { Stage::Switch };
     client.log_in().await.map_err(|it| Error::from(it).context("remote cluster"))?;
     let partitions = admin.selection(topics).await?;
+    let remote = &admin.for_selection(remote, topics);
     Undo { admin, source, client, remote, stage }.run(&partitions, options).boxed().await
 }
 

@@ -3,16 +3,18 @@
 mod report;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use futures::FutureExt;
-use georepl_replicator::pulsar::__private::Standby;
+use georepl_replicator::pulsar::__private::{NAMED_MAX, Standby};
+use georepl_replicator::pulsar::PulsarRemote;
 use georepl_replicator::pulsar::policies::{PolicyOutcome, Resource};
 
 pub use self::report::{FailoverPartition, FailoverReport};
 use super::Admin;
 use crate::error::{Error, ErrorKind};
-use crate::finding::counted;
-use crate::manager::pulsar::{PolicySync, any_topic};
+use crate::finding::{counted, root};
+use crate::manager::pulsar::{Ownership, PolicySync, any_topic};
 use crate::manager::{Remote, Retries};
 use crate::pattern::Pattern;
 use crate::source::Mode;
@@ -44,6 +46,15 @@ struct Partition {
     standby: Result<Option<Standby>, Error>,
 }
 
+/// What the selection matches at the remote, although the source has not replicated to it. The names are
+/// those that the source would have.
+#[derive(Default)]
+struct Others {
+    topics: BTreeSet<String>,
+    /// Those that have had such a topic from the start.
+    namespaces: BTreeSet<String>,
+}
+
 impl Failover {
     /// If the future is dropped, run it again.
     pub async fn run(&self) -> Result<FailoverReport, Error> {
@@ -58,7 +69,10 @@ impl Failover {
             dry_run: !self.mode.applies(),
             ..FailoverReport::default()
         };
-        let (selected, neighbours) = self.list(&mut report.warnings).await?;
+        let (mut selected, mut neighbours) = self.list(&mut report.warnings).await?;
+        let others = Box::pin(self.find_others(&selected)).await?;
+        neighbours.retain(|topic| !others.topics.contains(root(topic)));
+        self.leave_out(&others, &mut selected, &mut report.warnings)?;
         let mut selected = self.read(&selected).await?;
         self.confirm_source(&mut selected, &mut report.warnings).await?;
         self.confirm_absence(&selected, &mut report.warnings)?;
@@ -72,7 +86,9 @@ impl Failover {
         report.newest_copy_ms = report.partitions.iter().filter_map(|it| it.newest_copy_ms).max();
         let standbys = self.standbys(&report, &neighbours).await?;
         if self.mode.applies() {
-            self.include_late_topics(&selected, &standbys, &mut report.partitions).await;
+            let mut partial = others.namespaces;
+            partial.extend(standbys.iter().map(|topic| namespace(topic)));
+            self.include_late_topics(&selected, partial, &mut report.partitions).await;
         }
         Box::pin(self.release_policies(&mut report, &standbys)).await?;
         report.complete = report.partitions.iter().all(|it| it.error.is_none())
@@ -124,9 +140,66 @@ impl Failover {
         Ok((selected, others))
     }
 
+    async fn find_others(&self, selected: &[String]) -> Result<Others, Error> {
+        let ownership = Ownership::without_source(&self.from, &self.remote, self.client()?);
+        let pair_of = |topic: &String| {
+            let there = namespace(&self.remote.topic_name(topic));
+            (Resource::Namespace(namespace(topic)), Resource::Namespace(there))
+        };
+        let mut others = Others::default();
+        for pair in BTreeSet::from_iter(selected.iter().map(pair_of)) {
+            // A record protects a backlog, so a topic in doubt gets one. The release of the policies asks again.
+            let occupants =
+                Retries::run(|| ownership.occupants(&pair, usize::MAX)).await.unwrap_or_default();
+            if occupants.is_certain && !occupants.others.is_empty() {
+                others
+                    .topics
+                    .extend(occupants.others.iter().filter_map(|there| self.original(there)));
+                others.namespaces.extend((!occupants.is_known).then(|| pair.0.name().into()));
+            }
+        }
+        Ok(others)
+    }
+
+    /// A topic that the operator has named stays selected.
+    fn leave_out(
+        &self,
+        others: &Others,
+        selected: &mut Vec<String>,
+        warnings: &mut Vec<String>,
+    ) -> Result<(), Error> {
+        let is_named = |topic: &str| {
+            self.patterns
+                .iter()
+                .any(|pattern| [topic, root(topic)].contains(&&*pattern.full_glob()))
+        };
+        let left_out = selected
+            .extract_if(.., |topic| others.topics.contains(root(topic)) && !is_named(topic));
+        let left_out =
+            BTreeSet::from_iter(left_out.map(|topic| self.remote.topic_name(root(&topic))));
+        if left_out.is_empty() {
+            return Ok(());
+        }
+        let warning = format!(
+            "left out {} that no replication from {} has reached: {}; to include one, give its name",
+            counted(left_out.len(), "topic"),
+            self.from,
+            Vec::from_iter(left_out.into_iter().take(NAMED_MAX)).join(", ")
+        );
+        if selected.is_empty() {
+            return Err(Error::new(ErrorKind::NotFound, warning));
+        }
+        warnings.push(warning);
+        Ok(())
+    }
+
+    fn client(&self) -> Result<&PulsarRemote, Error> {
+        let client = self.remote.pulsar().map(Arc::as_ref);
+        client.ok_or_else(|| Error::invalid("failover needs a Pulsar remote"))
+    }
+
     async fn read(&self, topics: &[String]) -> Result<Vec<Partition>, Error> {
-        let client =
-            self.remote.pulsar().ok_or_else(|| Error::invalid("failover needs a Pulsar remote"))?;
+        let client = self.client()?;
         let read = async |topic: String| {
             let there = self.remote.topic_name(&topic);
             Partition {
@@ -253,14 +326,13 @@ impl Failover {
         Ok(standbys)
     }
 
-    /// For each namespace that has failed over as a whole.
+    /// For each namespace that has failed over as a whole, and so is not among `done`.
     async fn include_late_topics(
         &self,
         selected: &[Partition],
-        standbys: &[String],
+        mut done: BTreeSet<String>,
         rows: &mut [FailoverPartition],
     ) {
-        let mut done = BTreeSet::from_iter(standbys.iter().map(|it| namespace(it)));
         for (partition, row) in selected.iter().zip(rows) {
             if let Some(standby) = partition.found()
                 && done.insert(namespace(&partition.topic))
@@ -289,7 +361,7 @@ impl Failover {
         let whole =
             Vec::from_iter(originals.filter(|it| self.selects(it)).map(|it| namespace(&it)));
 
-        let sync = PolicySync::without_source(
+        let mut sync = PolicySync::without_source(
             &self.from,
             standbys,
             self.remote.clone(),

@@ -35,19 +35,22 @@ pub(crate) async fn compare_options(job: &Job, cursor: &dyn LogSource) -> Result
     }
     stored.was_restore = options.restore && keeps_watermark;
     stored.forwards = options.forward || (has_forgotten && options.until_drained);
-    if job.source.region().is_none() && !(remote.subscriptions.is_empty() && options.until_drained)
+    if job.source.region().is_none()
+        && !(remote.carry.subscriptions.is_empty() && options.until_drained)
     {
-        stored.subscriptions.clone_from(&remote.subscriptions);
+        stored.carry.subscriptions.clone_from(&remote.carry.subscriptions);
     }
     if job.source.region().is_none() {
         let keeps = options.until_drained;
-        if stored.policies && !remote.policies && !keeps {
+        if stored.carry.policies && !remote.carry.policies && !keeps {
             let notice = "the last run had --policies; this one and a later cutover leave them out";
             remote.policies_notice.call_once(|| job.log_notice(&notice));
         }
-        stored.policies = remote.policies || (keeps && stored.policies);
-        stored.permissions =
-            (remote.policies && remote.permissions) || (keeps && stored.permissions);
+        stored.carry.policies = remote.carry.policies || (keeps && stored.carry.policies);
+        stored.carry.permissions = (remote.carry.policies && remote.carry.permissions)
+            || (keeps && stored.carry.permissions);
+        stored.carry.shared_namespaces.retain(|_| keeps);
+        stored.carry.shared_namespaces.extend(remote.carry.shared_namespaces.iter().cloned());
     }
     stored.store(cursor).await.map_err(|it| Error::new(ErrorKind::Unreachable, it))?;
     Ok(has_forgotten && options.until_drained)

@@ -75,7 +75,7 @@ impl PulsarAttempt<'_> {
         let replication = &self.job.replication;
         let ages = Ages(replication.metrics());
         ages.expect_source();
-        if !self.job.remote.subscriptions.is_empty() {
+        if !self.job.remote.carry.subscriptions.is_empty() {
             ages.expect_sync();
         }
         let has_seen_anchor = !replication.progress().backlog_unknown;
@@ -321,8 +321,8 @@ impl PulsarAttempt<'_> {
 
     /// A run that leaves the subscriptions out has not resolved their failure.
     async fn clear_stall(&self, cursor: &PulsarCursor) {
-        let omits_sync = self.job.remote.subscriptions.is_empty()
-            && !RunOptions::of(&cursor.progress()).subscriptions.is_empty();
+        let omits_sync = self.job.remote.carry.subscriptions.is_empty()
+            && !RunOptions::of(&cursor.progress()).carry.subscriptions.is_empty();
         if !(omits_sync && Notes::of(cursor).await.is_stalled_by(Reason::SyncFailed.name())) {
             clear_stall(cursor).await;
         }

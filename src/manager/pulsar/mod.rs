@@ -9,6 +9,7 @@ mod backup;
 mod destination;
 mod policies;
 mod remote;
+mod retry_topics;
 mod target;
 mod transfer;
 
@@ -21,7 +22,7 @@ pub use self::backup::{
     PolicyRecord, RunUpdate, SchemaHistory, SubscriptionPositions, SubscriptionStore,
 };
 pub(crate) use self::backup::{Records, Run};
-pub(crate) use self::policies::{PolicySync, any_topic};
+pub(crate) use self::policies::{Ownership, PolicySync, any_topic};
 pub(crate) use self::target::partition_counts;
 pub use self::target::{PulsarTarget, check_with_refusals};
 pub(crate) use self::transfer::{Handover, HandoverPlan, Pair, Shortfall};

@@ -20,22 +20,35 @@ impl Remote {
     /// only to a Pulsar source. A Pulsar remote needs its admin API, and a region stores the
     /// positions for a restore.
     #[must_use]
-    pub fn subscriptions(self, globs: Vec<String>) -> Self {
-        Self { subscriptions: globs, ..self }
+    pub fn subscriptions(mut self, globs: Vec<String>) -> Self {
+        self.carry.subscriptions = globs;
+        self
     }
 
     /// Creates missing tenants and namespaces, and copies policies, properties and a topic's termination,
     /// from a Pulsar source or in a restore. Those that could delete or refuse the copies wait for
     /// [`Admin::cutover`](crate::Admin::cutover). The roles must administer the tenant in both clusters.
     #[must_use]
-    pub fn policies(self, enabled: bool) -> Self {
-        Self { policies: enabled, ..self }
+    pub fn policies(mut self, enabled: bool) -> Self {
+        self.carry.policies = enabled;
+        self
     }
 
-    /// Lets [`policies`](Self::policies) include the grants and the tenants' admin roles.
+    /// Lets [`policies`](Self::policies) include the grants and the tenants' admin roles. The roles of a
+    /// tenant that also has other namespaces at the remote are left alone.
     #[must_use]
-    pub fn permissions(self, enabled: bool) -> Self {
-        Self { permissions: enabled, ..self }
+    pub fn permissions(mut self, enabled: bool) -> Self {
+        self.carry.permissions = enabled;
+        self
+    }
+
+    /// Lets [`policies`](Self::policies) change these namespaces of the remote although they also have
+    /// other topics. Those topics then get the source's TTL, quotas and grants too. Without this, such a
+    /// namespace is left alone, and [`Admin::cutover`](crate::Admin::cutover) answers NO-GO if it differs.
+    #[must_use]
+    pub fn shared_namespaces(mut self, namespaces: impl IntoIterator<Item = String>) -> Self {
+        self.carry.shared_namespaces = namespaces.into_iter().collect();
+        self
     }
 
     /// The policies that the replications to this remote have copied, and those that still differ.

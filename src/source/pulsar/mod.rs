@@ -161,7 +161,7 @@ impl TopicSource for ClusterSource {
                 ..ReplicationRecord::default()
             };
 
-            let globs = &record.options.subscriptions;
+            let globs = &record.options.carry.subscriptions;
             if depth == Depth::Everything && !(notes.subscriptions.is_empty() && globs.is_empty()) {
                 let unchecked = progress.loss.map_or(notes.unsynced, |_| Some(ORIGIN));
                 let subscriptions = Subscriptions::of(&self.0, topic);

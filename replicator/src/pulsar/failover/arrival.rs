@@ -23,7 +23,7 @@ const UNKNOWN_BACKLOG: i64 = i64::MAX;
 pub(super) struct Arrival {
     format: u64,
     /// The topic in the old cluster, and when it was created there.
-    topic: String,
+    pub(super) topic: String,
     created_ms: u64,
     /// Its end at the cut-over.
     pub(super) end: End,

@@ -25,6 +25,7 @@ mod batch_index;
 mod delivery;
 pub(super) mod records;
 pub(super) mod standby;
+pub(super) mod trace;
 
 mod guest;
 

@@ -19,7 +19,7 @@ use crate::pulsar::{PulsarError, PulsarRemote};
 use crate::verify::Provenance;
 
 /// The newest copy is the last entry, unless the remote has producers.
-const TAIL_ENTRIES: [u64; 3] = [1, 64, 4_096];
+pub(super) const TAIL_ENTRIES: [u64; 3] = [1, 64, 4_096];
 
 /// What the remote alone shows of one partition.
 pub struct Standby {
@@ -60,7 +60,13 @@ impl Standby {
             is_two_way: view.sent_back.is_some(),
             is_replicating: stats.inbound.contains_key(sender)
                 || Box::pin(is_replicating(remote, &topic.name, sender)).await?,
-            newest_copy_ms: Box::pin(newest_copy(&topic, &internals.ledgers, sender)).await,
+            newest_copy_ms: Box::pin(newest_copy(
+                &topic,
+                &internals.ledgers,
+                sender,
+                &TAIL_ENTRIES,
+            ))
+            .await,
             is_compacted: internals.cursors.contains_key(COMPACTION_CURSOR),
             sender: sender.into(),
             topic,
@@ -112,14 +118,16 @@ async fn is_replicating(
     has_replicator(&broker, &remote.cluster.options.replicator_prefix, topic, sender, &name).await
 }
 
-async fn newest_copy(
+/// Searches each of the `tails`, which are numbers of entries, until it finds a copy.
+pub(super) async fn newest_copy(
     topic: &Topic,
     ledgers: &Ledgers,
     sender: &str,
+    tails: &[u64],
 ) -> Result<Option<u64>, PulsarError> {
     let (entries, mut end, mut newest) =
         (ledgers.count(ORIGIN, ledgers.end()), ledgers.end(), None);
-    for tail in TAIL_ENTRIES {
+    for &tail in tails {
         let start = ledgers.advance(ledgers.start(), entries.saturating_sub(tail));
         if newest.is_some() || ledgers.count(start, end) == 0 {
             break;

@@ -12,6 +12,9 @@ use super::hazards::{exceeds_retention, retention_field};
 use super::plan::{Claim, Marker, Plan, Presence, doubt, orphaned, plan};
 use super::provenance::Provenance;
 use super::read::State;
+use super::sharing::{
+    Questions, changes_namespace, changes_tenant, hold_shared, leave_tenant_alone,
+};
 use super::table::{
     self, DEFAULT_RETENTION, Kind, RETENTION, SUBSCRIPTION_PROPERTIES, TENANT_ADMIN, UNREADABLE,
     digest, split,
@@ -22,8 +25,6 @@ use crate::pulsar::PulsarError;
 pub(super) const PROPAGATION: Backoff =
     Backoff { first: Duration::from_millis(50), longest: Duration::from_millis(500) };
 pub(super) const PROPAGATION_POLLS: usize = 5;
-
-pub(crate) type Question<'a> = BoxFuture<'a, Result<bool, PulsarError>>;
 
 fn is_pending(finding: &PolicyFinding) -> bool {
     finding.outcome == PolicyOutcome::Pending
@@ -53,23 +54,27 @@ impl Policies {
         source: &Settings,
         rules: &Rules<'_>,
     ) -> Result<Vec<PolicyFinding>, PulsarError> {
-        self.apply_unless(name, resource, source, rules, Box::pin(async { Ok(false) })).await
+        self.apply_unless(name, resource, source, rules, Questions::default()).await
     }
 
-    /// As [`apply`](Self::apply). It asks whether the resource `is_switched` only before a change.
+    /// As [`apply`](Self::apply). The answers to the `questions` can prevent a change.
     pub(crate) async fn apply_unless(
         &self,
         name: &str,
         resource: &Resource,
         source: &Settings,
         rules: &Rules<'_>,
-        is_switched: Question<'_>,
+        questions: Questions<'_>,
     ) -> Result<Vec<PolicyFinding>, PulsarError> {
-        let mut findings = self.apply_boxed(name, resource, source, rules, is_switched).await?;
+        let mut findings = self.apply_boxed(name, resource, source, rules, questions).await?;
         // A finding has the source's name, which hides that a mapped value also reaches other topics.
         for finding in findings.iter_mut().filter(|_| rules.origin.namespace.is_some()) {
             if matches!(finding.outcome, PolicyOutcome::Copied | PolicyOutcome::Pending) {
-                finding.detail += &format!(", for all topics of {}", resource.name());
+                let scope = match split(&finding.setting).0 {
+                    TENANT_ADMIN => split(resource.name()).0,
+                    _ => resource.name(),
+                };
+                finding.detail += &format!(", for all topics of {scope}");
             }
         }
         Ok(findings)
@@ -81,7 +86,7 @@ impl Policies {
         resource: &'a Resource,
         source: &'a Settings,
         rules: &'a Rules<'a>,
-        is_switched: Question<'a>,
+        questions: Questions<'a>,
     ) -> BoxFuture<'a, Result<Vec<PolicyFinding>, PulsarError>> {
         Box::pin(async move {
             let mut sync = Change {
@@ -119,16 +124,44 @@ impl Policies {
             let steps = Vec::from_iter(steps);
             sync.findings.extend(if exists { sync.review(steps, returning).await? } else { steps });
             sync.confirm_removals(stored.source.as_ref()).await?;
-            if !rules.writes {
-                sync.foresee_refusals().await?;
-                return Ok(sync.findings);
+            if sync.findings.iter().any(changes_tenant) {
+                let others = questions.other_namespaces.await?;
+                for role in sync.findings.iter_mut().filter(|finding| changes_tenant(finding)) {
+                    if !others.is_empty() {
+                        leave_tenant_alone(role, &others);
+                    }
+                }
             }
             let waiting = sync.waiting(stored.waiting.as_ref());
             let is_changed = sync.findings.iter().any(is_pending)
                 || sync.marker != stored.claims
                 || waiting != stored.waiting;
-            if is_changed && is_switched.await? {
+            let mark = Provenance {
+                original: sync.original(&stored, state.own.contains_key(&key)).await?,
+                is_shared: questions.is_shared,
+                ..stored.clone()
+            };
+            if rules.writes && is_changed && questions.is_switched.await? {
                 return Ok(sync.left_alone());
+            }
+            let may_change = sync.findings.iter().any(changes_namespace)
+                || (rules.writes && (is_changed || mark != stored));
+            let others =
+                if exists && may_change { questions.other_topics.await? } else { Vec::new() };
+            if !others.is_empty() {
+                // A failover must not rely on a consent that was withdrawn.
+                if rules.writes && stored.is_shared {
+                    self.store(resource, &key, &Provenance { is_shared: false, ..stored }).await?;
+                }
+                for change in sync.findings.iter_mut().filter(|finding| changes_namespace(finding))
+                {
+                    hold_shared(change, resource.name(), &others);
+                }
+                return Ok(sync.findings);
+            }
+            if !rules.writes {
+                sync.foresee_refusals().await?;
+                return Ok(sync.findings);
             }
             let (writing, mut source) = (sync.digests_to_write(), stored.source.clone());
             if let Some(live) =
@@ -142,13 +175,19 @@ impl Policies {
                     claims: sync.marker.clone(),
                     writing,
                     waiting,
+                    ..mark.clone()
                 };
                 self.store(resource, &key, &stored).await?;
             }
             let written = sync.write_pending().await;
             let waiting = sync.waiting(stored.waiting.as_ref());
-            let record =
-                Provenance { source, claims: sync.marker, writing: BTreeMap::new(), waiting };
+            let record = Provenance {
+                source,
+                claims: sync.marker,
+                writing: BTreeMap::new(),
+                waiting,
+                ..mark
+            };
             if record != stored {
                 self.store(resource, &key, &record).await?;
             }
@@ -184,6 +223,20 @@ impl Change<'_> {
             }
         }
         self.read().await
+    }
+
+    /// The value of [`Provenance::original`].
+    async fn original(
+        &self,
+        stored: &Provenance,
+        has_record: bool,
+    ) -> Result<Option<String>, PulsarError> {
+        let is_marked = match self.resource {
+            Resource::Namespace(_) => !has_record || stored.original.is_some(),
+            Resource::Topic(_) => self.policies.admin().sets_topic_properties().await?,
+            Resource::Partition(_) => false,
+        };
+        Ok(is_marked.then(|| self.rules.origin.name.into()))
     }
 
     /// What a failover has to apply, and an undo to take back.

@@ -4,10 +4,12 @@ mod apply;
 mod default_retention;
 mod events;
 mod hazards;
+pub(super) mod origins;
 mod plan;
 mod provenance;
 mod read;
 mod relief;
+pub(super) mod sharing;
 mod table;
 pub(super) mod waiting;
 mod write;
@@ -20,7 +22,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::time::Instant;
 
-pub(crate) use self::apply::Question;
 use self::events::Events;
 pub use self::hazards::{EXPIRY, Exposure};
 pub use self::provenance::Live;
@@ -55,6 +56,8 @@ pub enum Resource {
 #[derive(Clone, Copy, Debug)]
 pub struct Origin<'a> {
     cluster: &'a str,
+    /// The resource's name in that cluster.
+    name: &'a str,
     /// Two namespaces of one cluster can be mapped to the same one.
     namespace: Option<&'a str>,
 }
@@ -90,6 +93,10 @@ pub struct PolicyFinding {
     pub remote: Option<Value>,
     /// The explanation, with the remedy. It has no values.
     pub detail: String,
+    /// If it is [held](PolicyOutcome::Held) because the remote's namespace has topics that are not
+    /// replicated there: the first ten of those.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shared_with: Vec<String>,
 }
 
 /// What was done about a [`PolicyFinding`].
@@ -165,7 +172,7 @@ impl<'a> Origin<'a> {
     /// That of the values which a cluster's resource gives to another resource.
     pub fn new(cluster: &'a str, from: &'a Resource, to: &Resource) -> Self {
         let is_mapped = matches!(from, Resource::Namespace(_)) && from != to;
-        Self { cluster, namespace: is_mapped.then(|| from.name()) }
+        Self { cluster, name: from.name(), namespace: is_mapped.then(|| from.name()) }
     }
 
     /// The property of a resource that lists its values from this origin.
@@ -200,7 +207,8 @@ impl PolicyFinding {
             PolicyOutcome::Held | PolicyOutcome::Failed => "not copied",
         };
         let (resource, setting) = (resource.name().into(), setting.into());
-        Self { resource, setting, outcome, source: None, remote: None, detail: detail.into() }
+        let (detail, shared_with) = (detail.into(), Vec::new());
+        Self { resource, setting, outcome, source: None, remote: None, detail, shared_with }
     }
 
     /// The same setting, which the cut-over must not apply.

@@ -148,7 +148,7 @@ mod tests {
     use crate::pulsar::policies::Origin;
 
     const RULES: Rules<'_> = Rules {
-        origin: Origin { cluster: "west", namespace: None },
+        origin: Origin { cluster: "west", name: "shop/eu", namespace: None },
         writes: true,
         permissions: false,
         released: &[],

@@ -29,6 +29,13 @@ pub(super) struct Provenance {
     /// The ID of the source's resource. A backup has none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) source: Option<String>,
+    /// The name of the source's namespace or topic. A namespace whose record an earlier release has
+    /// created never gets it, because that release has not marked the topics.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) original: Option<String>,
+    /// An operator has let the policies apply to the namespace's other topics too.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_shared: bool,
     pub(super) claims: Marker,
     /// The digests of values that are about to be written, so that a crash does not disown them.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -208,8 +215,10 @@ impl Policies {
         key: &str,
         record: &Provenance,
     ) -> Result<(), PulsarError> {
-        let is_empty =
-            record.claims.is_empty() && record.writing.is_empty() && record.waiting.is_none();
+        let is_empty = record.claims.is_empty()
+            && record.writing.is_empty()
+            && record.waiting.is_none()
+            && record.original.is_none();
         let value = (!is_empty).then(|| json!(record).to_string().into());
         let name = format!("{PROPERTY}/{key}");
         self.write(resource, &name, (None, value.as_ref())).await
@@ -238,6 +247,15 @@ mod tests {
         let stored = std::fs::read_to_string(env!("CARGO_MANIFEST_DIR").to_owned() + file).unwrap();
         let record: Provenance = serde_json::from_str(&stored).unwrap();
         assert_eq!(json!(record.waiting), json!({"messageTTL": 86_400}));
+        assert_eq!(json!(record).to_string(), stored);
+    }
+
+    /// Every later release must read it.
+    #[test]
+    fn record_with_its_original_and_the_operators_consent_is_stable() {
+        let stored = r#"{"claims":{},"is_shared":true,"original":"shop/eu","waiting":{}}"#;
+        let record: Provenance = serde_json::from_str(stored).unwrap();
+        assert_eq!((record.original.as_deref(), record.is_shared), (Some("shop/eu"), true));
         assert_eq!(json!(record).to_string(), stored);
     }
 

@@ -166,7 +166,7 @@ impl PulsarSource {
     }
 }
 
-fn is_system_topic(topic: &str) -> bool {
+pub(crate) fn is_system_topic(topic: &str) -> bool {
     let own = root(topic).rsplit('/').next().unwrap_or_default();
     let snapshot = own.strip_prefix("__transaction_buffer_snapshot");
     own == "__change_events"

@@ -21,7 +21,7 @@ mod admission;
 mod anchor;
 mod bookies;
 mod holes;
-mod listing;
+pub(super) mod listing;
 mod pace;
 mod rest;
 

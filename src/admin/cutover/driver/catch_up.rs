@@ -12,14 +12,14 @@ use wildmatch::WildMatch;
 use super::super::facts::{Facts, RemoteTopic};
 use super::super::mode::Scope;
 use super::super::report::CutoverOptions;
-use super::run::{Run, Started, recorded_flags};
+use super::run::{Run, Started};
 use crate::error::{Cause, Error, ErrorKind};
 use crate::finding::{Finding, root};
 use crate::manager::assess::{Reason, paused, variant_of};
 use crate::manager::pulsar::Pair;
 use crate::manager::{Options, Replication};
-use crate::source::RunOptions;
 use crate::source::pulsar::{Anchor, Obstacle};
+use crate::source::{Carry, RunOptions};
 
 /// A replication that has made no progress for so long does not get to the end.
 const STALL_TIME: Duration = Duration::from_secs(30);
@@ -38,7 +38,7 @@ impl Run<'_> {
         let topic = &facts.topic;
         let mut moved = (None, Instant::now());
         let flags = self.flags_of(topic);
-        let has_flags = anchor.as_ref().is_some_and(|it| recorded_flags(it) == flags);
+        let has_flags = anchor.as_ref().is_some_and(|it| has_stored(it, &flags));
         // A replication would only open a producer, which a released policy may refuse.
         let is_finished = anchor.as_ref().is_some_and(|it| {
             let stored = Anchor::stored(it);
@@ -218,7 +218,7 @@ impl Run<'_> {
     ) -> Result<Replication, Error> {
         let flags = self.flags_of(&facts.topic);
         // The retention comes before any message. Without one, the policies are a later step.
-        let prepares = anchor.is_none_or(|it| recorded_flags(it) != flags || it.backlog > 0);
+        let prepares = anchor.is_none_or(|it| !has_stored(it, &flags) || it.backlog > 0);
         // One that follows replaces the stored options, which the next cut-over needs.
         let follows = !options.until_drained;
         let remote = &self
@@ -226,7 +226,8 @@ impl Run<'_> {
             .clone()
             .subscriptions(self.selection_to_store(facts))
             .policies(flags.policies && (prepares || follows))
-            .permissions(flags.permissions);
+            .permissions(flags.permissions)
+            .shared_namespaces(flags.shared_namespaces);
         let forwards =
             self.options.forward || anchor.is_some_and(|it| RunOptions::of(&it.progress).forwards);
         let options = if forwards { options.forward() } else { options };
@@ -237,18 +238,24 @@ impl Run<'_> {
 
     /// A replication stores its subscription globs, so it must not get a mistyped one.
     fn selection_to_store(&self, facts: &Facts) -> Vec<String> {
-        let mut globs = self.remote.subscriptions.clone();
+        let mut globs = self.remote.carry.subscriptions.clone();
         globs.retain(|glob| {
             let pattern = WildMatch::new(glob);
             glob == "*" || facts.survey().state.subscriptions().any(|name| pattern.matches(name))
         });
-        if globs != self.remote.subscriptions
+        if globs != self.remote.carry.subscriptions
             && facts.earlier_selection.done().is_some_and(|it| !it.is_empty())
         {
             globs.clear();
         }
         globs
     }
+}
+
+/// Whether an earlier run had the same options for the policies.
+fn has_stored(anchor: &AnchorState, carry: &Carry) -> bool {
+    let stored = RunOptions::of(&anchor.progress).carry;
+    Carry { subscriptions: carry.subscriptions.clone(), ..stored } == *carry
 }
 
 fn stall(facts: &Facts, anchor: &Anchor) -> Option<Finding> {

@@ -79,6 +79,8 @@ impl Run<'_> {
         // With another mapping, the remote would get namespaces that nobody wants.
         let included = || found.partitions.iter().filter(|it| !it.is_excluded());
         let remote = self.remote.clone().permissions(included().all(|it| flags(it).permissions));
+        let remote =
+            remote.shared_namespaces(included().flat_map(|facts| flags(facts).shared_namespaces));
         let mut sync = PolicySync::new(self.admin.source(), remote, self.request.mode.writes());
         if included().any(Facts::has_failed_over) {
             sync.yield_to_remote();

@@ -14,14 +14,13 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::super::attendance::Attendance;
-use super::super::implied::Flags;
 use super::super::mode::Request;
 use super::super::report::{CutoverOptions, DowntimeEstimate};
 use crate::admin::Admin;
 use crate::error::Error;
 use crate::manager::pulsar::PolicySync;
 use crate::manager::{Remote, Replication};
-use crate::source::RunOptions;
+use crate::source::Carry;
 
 /// Each comparison has its own window of entries in memory.
 const CONCURRENT_COMPARISONS: usize = 4;
@@ -40,7 +39,7 @@ pub(crate) struct Run<'a> {
     /// A partition was replicated under another name than this run gives it.
     pub(super) has_other_map: AtomicBool,
     /// By partition.
-    pub(super) flags: Mutex<BTreeMap<String, Flags>>,
+    pub(super) flags: Mutex<BTreeMap<String, Carry>>,
     pub(super) progress: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<Progress>>>>,
     /// The replications that this cut-over has started, by partition.
     pub(super) replications: Mutex<BTreeMap<String, Started>>,
@@ -118,8 +117,8 @@ impl<'a> Run<'a> {
         })
     }
 
-    pub(in super::super) fn all_flags(&self) -> Vec<Flags> {
-        self.flags.lock().values().copied().collect()
+    pub(in super::super) fn all_flags(&self) -> Vec<Carry> {
+        self.flags.lock().values().cloned().collect()
     }
 
     pub(in super::super) fn was_ready(&self) -> bool {
@@ -153,8 +152,8 @@ impl<'a> Run<'a> {
         self.options.progress.send_modify(|it| it.problem = problem.filter(|_| it.ready));
     }
 
-    pub(super) fn flags_of(&self, topic: &str) -> Flags {
-        self.flags.lock().get(topic).copied().unwrap_or_default()
+    pub(super) fn flags_of(&self, topic: &str) -> Carry {
+        self.flags.lock().get(topic).cloned().unwrap_or_default()
     }
 
     pub(super) async fn anchor(
@@ -180,9 +179,4 @@ pub(crate) fn clusters<'a>(
     admin.source().pulsar().zip(client).ok_or_else(|| {
         Error::invalid("cutover needs two Pulsar clusters, each with admin=URL in its address")
     })
-}
-
-pub(super) fn recorded_flags(anchor: &AnchorState) -> Flags {
-    let RunOptions { policies, permissions, .. } = RunOptions::of(&anchor.progress);
-    Flags { policies, permissions }
 }

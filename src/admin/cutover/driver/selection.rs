@@ -8,8 +8,8 @@ use futures::FutureExt;
 use georepl_replicator::pulsar::__private::{Reading, require_termination};
 use tokio::time::sleep;
 
-use super::super::implied::{Earlier, Flags, implied, start_time};
-use super::run::{Run, recorded_flags};
+use super::super::implied::{Earlier, implied, start_time};
+use super::run::Run;
 use crate::error::{Error, ErrorKind};
 use crate::manager::Retries;
 use crate::source::RunOptions;
@@ -44,12 +44,12 @@ impl Run<'_> {
             let earlier = admin.for_topics(&all, |it| self.earlier(it).boxed()).await?;
             if self.start.elapsed() >= start_time(&earlier, self.request).min(self.time_left() / 2)
             {
-                break earlier.into_iter().map(|it| it.flags);
+                break earlier.into_iter().map(|it| it.carry);
             }
             sleep(POLL_INTERVAL).await;
         };
-        let given = Flags { policies: self.remote.policies, permissions: self.remote.permissions };
-        *self.flags.lock() = implied(&BTreeMap::from_iter(all.into_iter().zip(earlier)), given);
+        let earlier = BTreeMap::from_iter(all.into_iter().zip(earlier));
+        *self.flags.lock() = implied(&earlier, &self.remote.carry);
         Ok(names)
     }
 
@@ -61,12 +61,12 @@ impl Run<'_> {
             if !retries.follow(anchor.as_ref().err()).await {
                 let Ok(Some(anchor)) = anchor else { return Earlier::default() };
                 // An interrupted run may have left an anchor without its options.
-                let there = RunOptions::of(&anchor.progress).topic;
+                let RunOptions { topic: there, carry, .. } = RunOptions::of(&anchor.progress);
                 let differs =
                     there.as_ref().is_some_and(|it| *it != self.remote.topic_name(&topic));
                 self.has_other_map.fetch_or(differs, Ordering::Relaxed);
                 return Earlier {
-                    flags: there.map(|_| recorded_flags(&anchor)),
+                    carry: there.map(|_| carry),
                     is_connected: anchor.owner.is_some(),
                 };
             }

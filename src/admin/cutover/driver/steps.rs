@@ -18,7 +18,7 @@ use super::super::partition::{
 };
 use super::super::step::Check::Done;
 use super::super::step::Step;
-use super::run::{Progress, Run, recorded_flags};
+use super::run::{Progress, Run};
 use crate::error::{Error, ErrorKind};
 use crate::manager::Retries;
 use crate::manager::pulsar::{Handover, HandoverPlan, PolicySync};
@@ -156,7 +156,8 @@ impl Partition<'_, '_> {
     async fn admit(&mut self) -> Result<(), Error> {
         // In this order, the anchor's backlog includes each entry of the survey.
         self.anchor = self.run.anchor(&self.facts.topic, &self.readings.source).await?;
-        let earlier = self.anchor.as_ref().map(|it| RunOptions::of(&it.progress).subscriptions);
+        let earlier =
+            self.anchor.as_ref().map(|it| RunOptions::of(&it.progress).carry.subscriptions);
         self.facts.on_admission(earlier.unwrap_or_default());
         self.adopt_flags();
         self.facts.exclusion = self.exclusion().await?;
@@ -167,7 +168,9 @@ impl Partition<'_, '_> {
     fn adopt_flags(&mut self) {
         let mut all = self.run.flags.lock();
         let flags = all.entry(self.facts.topic.clone()).or_default();
-        *flags = flags.or(self.anchor.as_ref().map(recorded_flags).unwrap_or_default());
+        if let Some(anchor) = &self.anchor {
+            *flags = flags.clone().with_policies_of(&RunOptions::of(&anchor.progress).carry);
+        }
         self.facts.carries_policies = flags.policies;
     }
 

@@ -62,7 +62,7 @@ impl Run<'_> {
         match self.request.scope {
             Scope::Consumers => SourceState::of_consumers(
                 positions,
-                |name| selects(&self.remote.subscriptions, name),
+                |name| selects(&self.remote.carry.subscriptions, name),
                 baseline,
             ),
             Scope::All => SourceState::of(positions),

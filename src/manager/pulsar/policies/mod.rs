@@ -1,6 +1,7 @@
 //! Carries policies, properties and grants from Pulsar or a backup, to Pulsar or a backup.
 
 mod log;
+mod ownership;
 mod release;
 mod source;
 mod stored;
@@ -10,16 +11,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use georepl_replicator::pulsar::__private::{Reading, Readings, apply_unless};
-use georepl_replicator::pulsar::PulsarRemote;
+use futures::{FutureExt, TryFutureExt};
+use georepl_replicator::pulsar::__private::{Questions, Reading, Readings, apply_unless};
 use georepl_replicator::pulsar::policies::{
     COMPACTED, Live, Origin, Policies, PolicyFinding, PolicyOutcome, Resource, Rules,
     SCHEMA_STRATEGY, Settings, TERMINATED,
 };
+use georepl_replicator::pulsar::wire::ServerError;
+use georepl_replicator::pulsar::{PulsarError, PulsarRemote};
 use tokio::time::{Instant, sleep};
 
 use self::log::Pair;
 pub(super) use self::log::PolicyLog;
+pub(crate) use self::ownership::Ownership;
 use self::source::PolicySource;
 use super::backup::{PolicyRecord, resources};
 use super::destination::Destination;
@@ -113,7 +117,7 @@ impl<'a> PolicySync<'a> {
     }
 
     fn has_permissions(&self, resource: &Resource) -> bool {
-        self.remote.permissions || self.permitted.contains(resource)
+        self.remote.carry.permissions || self.permitted.contains(resource)
     }
 
     pub(crate) fn findings(&self) -> Vec<PolicyFinding> {
@@ -334,24 +338,29 @@ impl<'a> PolicySync<'a> {
                 if let Some(readings) = &self.readings {
                     policies = readings.remote.policies(policies);
                 }
+                let ownership = self.ownership(client, &record.cluster);
+                let questions = self.questions(&ownership, pair);
                 match self.is_guest(pair, since).await? {
                     true => {
-                        Box::pin(compare_with_host(&policies, target, &record.settings, rules))
-                            .await
-                    }
-                    false => {
-                        let is_switched = Box::pin(self.is_switched(client, there));
-                        apply_unless(
+                        Box::pin(compare_with_host(
                             &policies,
-                            self.remote.name(),
-                            there,
+                            target,
                             &record.settings,
-                            &rules,
-                            is_switched,
-                        )
+                            rules,
+                            questions,
+                        ))
                         .await
-                        .map_err(Error::from)
                     }
+                    false => apply_unless(
+                        &policies,
+                        target.0,
+                        there,
+                        &record.settings,
+                        &rules,
+                        questions,
+                    )
+                    .await
+                    .map_err(Error::from),
                 }
             }
             Some(Destination::Store(store)) if self.writes => {
@@ -363,6 +372,28 @@ impl<'a> PolicySync<'a> {
         };
         found.extend(copied.map_err(|it| context("copy", it))?);
         Ok(found)
+    }
+
+    fn ownership<'b>(&'b self, client: &'b PulsarRemote, cluster: &'b str) -> Ownership<'b> {
+        Ownership { source: self.source, cluster, remote: &self.remote, client }
+    }
+
+    fn questions<'b>(&'b self, ownership: &'b Ownership<'b>, pair: &'b Pair) -> Questions<'b> {
+        let failed = |error: Error| {
+            let message = format!("cannot tell who else uses the remote's namespace: {error}");
+            match error.kind() {
+                ErrorKind::Unreachable => {
+                    PulsarError::Server { code: ServerError::ServiceNotReady, message }
+                }
+                _ => PulsarError::Unfit(message),
+            }
+        };
+        Questions {
+            is_switched: self.is_switched(ownership.client, &pair.1).boxed(),
+            other_topics: ownership.other_topics(pair).map_err(failed).boxed(),
+            other_namespaces: ownership.other_namespaces(&pair.1).map_err(failed).boxed(),
+            is_shared: ownership.is_allowed(&pair.1),
+        }
     }
 
     async fn read_pair(
@@ -454,8 +485,9 @@ async fn compare_with_host(
     target: (&str, &Resource),
     settings: &Settings,
     rules: Rules<'_>,
+    questions: Questions<'_>,
 ) -> Result<Vec<PolicyFinding>, Error> {
-    policies.apply(target, &Settings::new(), &rules).await?;
+    apply_unless(policies, target.0, target.1, &Settings::new(), &rules, questions).await?;
     let mut found = policies.apply(target, settings, &Rules { writes: false, ..rules }).await?;
     for it in found.iter_mut().filter(|it| it.source.is_some() || it.remote.is_some()) {
         it.outcome = PolicyOutcome::Kept;

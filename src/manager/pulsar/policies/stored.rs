@@ -1,9 +1,11 @@
 //! Acts on the waiting policies that the remote has stored.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use futures::{StreamExt, stream};
-use georepl_replicator::pulsar::__private::Waiting;
+use georepl_replicator::pulsar::__private::{Origins, Waiting, hold_shared};
+use georepl_replicator::pulsar::PulsarRemote;
 use georepl_replicator::pulsar::policies::{
     Origin, Policies, PolicyFinding, PolicyOutcome, Resource, Settings,
 };
@@ -16,7 +18,8 @@ use crate::manager::remote::Remote;
 
 const CONCURRENT_RESOURCES: usize = 16;
 const NOT_STORED: &str = "unknown, so set the TTL, the backlog quotas and the rate limits at the remote yourself; \
-    the replication lacks --policies, or is older than 0.1.4; upgrade such a one before the source returns, \
+    the replication lacks --policies, has left a shared namespace alone, or is older than 0.1.4; \
+    upgrade an older one before the source returns, \
     because it can ignore the failover and empty the remote's backlogs";
 
 impl<'a> PolicySync<'a> {
@@ -37,10 +40,11 @@ impl<'a> PolicySync<'a> {
 
     /// Applies the stored policies of these partitions, and of further namespaces, as a cut-over does.
     pub(crate) async fn release_stored(
-        &self,
+        &mut self,
         partitions: &[String],
         namespaces: &[String],
     ) -> Result<Vec<PolicyFinding>, Error> {
+        self.adopt_consent(partitions, namespaces).await?;
         let in_use = &self.resources(partitions, &[])?;
         let examine = async |pair: Pair| {
             let examined = self.examine_stored(&pair, in_use.contains(&pair)).await;
@@ -71,10 +75,11 @@ impl<'a> PolicySync<'a> {
 
     /// Makes the policies wait again that a switch has released for these partitions and namespaces.
     pub(crate) async fn take_back(
-        &self,
+        &mut self,
         partitions: &[String],
         namespaces: &[String],
     ) -> Result<Vec<PolicyFinding>, Error> {
+        self.adopt_consent(partitions, namespaces).await?;
         let (mut findings, mut with_list) = (Vec::new(), BTreeSet::new());
         // A namespace comes first, because its topics' values may protect them from it.
         for pair in self.resources(partitions, namespaces)? {
@@ -84,7 +89,14 @@ impl<'a> PolicySync<'a> {
                 with_list.insert(namespace.clone());
             }
             let names = stored.released(with_list.contains(&namespace));
-            if self.writes && !names.is_empty() {
+            let others = match names.is_empty() {
+                true => Vec::new(),
+                false => {
+                    let ownership = self.ownership(self.client()?, self.source.name());
+                    Retries::run(|| ownership.other_topics(&pair)).await?
+                }
+            };
+            if self.writes && !names.is_empty() && others.is_empty() {
                 let taken = Retries::run(|| stored.take_back(&names)).await;
                 taken.map_err(|it| {
                     it.context(&format!("cannot take back the policies of {}", pair.1.name()))
@@ -96,12 +108,39 @@ impl<'a> PolicySync<'a> {
                 let mut finding = PolicyFinding::new(&pair.0, &name, PolicyOutcome::Waiting);
                 finding.detail =
                     if self.writes { "waits again" } else { "would wait again" }.into();
+                if !others.is_empty() {
+                    hold_shared(&mut finding, pair.1.name(), &others);
+                }
                 let is_back =
                     |it: &PolicyFinding| it.setting == name && it.outcome == PolicyOutcome::Copied;
                 findings.push(self.log.of(&pair).into_iter().find(is_back).unwrap_or(finding));
             }
         }
         Ok(findings)
+    }
+
+    /// Allows the shared namespaces that the last sync was allowed to change.
+    async fn adopt_consent(
+        &mut self,
+        partitions: &[String],
+        namespaces: &[String],
+    ) -> Result<(), Error> {
+        let policies = Policies::of_remote(self.client()?);
+        for (here, there) in self.resources(partitions, namespaces)? {
+            // The release or the undo reports a namespace that cannot be read.
+            if let Resource::Namespace(name) = &there
+                && let Ok(origins) = Retries::run(|| Origins::read(&policies, &there)).await
+                && origins.is_shared(Origin::new(self.source.name(), &here, &there))
+            {
+                self.remote.carry.shared_namespaces.insert(name.clone());
+            }
+        }
+        Ok(())
+    }
+
+    fn client(&self) -> Result<&PulsarRemote, Error> {
+        let client = self.remote.pulsar().map(Arc::as_ref);
+        client.ok_or_else(|| Error::invalid("the remote is no Pulsar cluster"))
     }
 
     async fn examine_stored(&self, pair: &Pair, has_topics: bool) -> Result<Settings, Error> {
@@ -136,12 +175,8 @@ impl<'a> PolicySync<'a> {
     }
 
     pub(super) async fn stored(&self, pair: &Pair) -> Result<Waiting, Error> {
-        let client = self
-            .remote
-            .pulsar()
-            .ok_or_else(|| Error::invalid("the remote is no Pulsar cluster"))?;
         let (here, there) = pair;
         let origin = Origin::new(self.source.name(), here, there);
-        Ok(Waiting::read(&Policies::of_remote(client), there, origin, self.since).await?)
+        Ok(Waiting::read(&Policies::of_remote(self.client()?), there, origin, self.since).await?)
     }
 }

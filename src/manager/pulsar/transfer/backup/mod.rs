@@ -59,7 +59,7 @@ impl PulsarTransfer for Backup<'_> {
         &'a self,
         cursor: &PulsarCursor,
     ) -> Result<Box<dyn Following + 'a>, Error> {
-        let running = match self.job.remote.subscriptions.is_empty() {
+        let running = match self.job.remote.carry.subscriptions.is_empty() {
             true => Box::pin(self.begin_without_subscriptions(cursor)).await,
             false => Box::pin(self.begin_with_subscriptions(cursor)).await,
         };
@@ -202,7 +202,7 @@ impl<'a> Backup<'a> {
         let is_empty = read.is_some_and(|positions| positions.retained_end().is_none());
         let gap = cursor.and_then(PulsarCursor::gap);
         let is_replaced = gap.is_some_and(|gap| gap.kind == GapKind::AnchorLost);
-        if !self.job.remote.subscriptions.is_empty() {
+        if !self.job.remote.carry.subscriptions.is_empty() {
             let unread = SubscriptionPositions::unread(self.source.name(), &cause);
             let positions = SubscriptionPositions { failed_in, is_empty, ..unread };
             self.log.store.store_indirect(&there, positions).await?;

@@ -42,7 +42,7 @@ impl<'a> Mirror<'a> {
         cursor: &PulsarCursor,
     ) -> Result<(), Error> {
         if positions.has_compactor
-            && !self.job.remote.policies
+            && !self.job.remote.carry.policies
             && !Anchor::of(cursor).await.has_sent()
         {
             let notice = match self.compaction.keep_keys().await {

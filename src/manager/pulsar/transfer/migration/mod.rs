@@ -12,8 +12,11 @@ use std::convert::Infallible;
 use async_trait::async_trait;
 use georepl_cursor::{Place, StartAt};
 use georepl_replicator::Source;
-use georepl_replicator::pulsar::__private::{Records, bound_read_backs, follow_replicator};
+use georepl_replicator::pulsar::__private::{
+    Origins, Records, bound_read_backs, follow_replicator,
+};
 use georepl_replicator::pulsar::failover::{Compaction, Positions, SubscriptionSync};
+use georepl_replicator::pulsar::policies::{Origin, Policies, Resource};
 use georepl_replicator::pulsar::source::Omissions;
 use georepl_replicator::pulsar::{PulsarCursor, PulsarRemote, PulsarSource, partition_of};
 use georepl_replicator::source::LogSource;
@@ -116,12 +119,13 @@ impl PulsarTransfer for Migration<'_> {
         let mut mirror =
             Mirror::new(job, source, Compaction::new(source, topic, client, &job.remote_topic()));
         let unswitched = Unswitched::default();
-        if !job.remote.subscriptions.is_empty() {
+        if !job.remote.carry.subscriptions.is_empty() {
             let mut sink = Box::new(SyncSink { sync: self.sync(), unswitched: unswitched.clone() });
             follow_replicator(&mut sink.sync, cursor, Notes::of(cursor).await.copies).await;
             let follower = metadata.follower.insert(Follower::new(job, source, cursor, sink));
             let prepared = async {
                 target::create_topic(job).await?;
+                self.mark_topic().await?;
                 let positions = follower.positions(cursor).await?;
                 self.create_subscriptions(&positions).await?;
                 if !positions.mark_deletes.is_empty() && positions.published.is_none() {
@@ -180,6 +184,17 @@ impl Migration<'_> {
             tracing::info!(topic, remote, entry = %last.source, "continuing at the remote's last copy");
         }
         Ok(())
+    }
+
+    /// Lets a failover tell the topic from those of others. A sync of its policies does that too.
+    async fn mark_topic(&self) -> Result<(), Error> {
+        let (root, index) = partition_of(self.job.topic()).unwrap_or((self.job.topic(), 0));
+        if self.job.remote.carry.policies || index > 0 {
+            return Ok(());
+        }
+        let [here, there] = [root.into(), self.job.remote.topic_name(root)].map(Resource::Topic);
+        let origin = Origin::new(self.source.name(), &here, &there);
+        Ok(Box::pin(Origins::mark(&Policies::of_remote(self.client), &there, origin)).await?)
     }
 
     /// Only a topic's first partition asks. The replicator reports a cluster that does not respond.

@@ -89,7 +89,7 @@ impl<'a> Metadata<'a> {
     ) -> Result<Self, Error> {
         Notes::update(cursor, |notes| {
             notes.is_backed_up = false;
-            if job.remote.subscriptions.is_empty() {
+            if job.remote.carry.subscriptions.is_empty() {
                 notes.add_unsynced(cursor.place());
                 if !job.options.until_drained {
                     notes.forget_subscription_problems();
@@ -157,7 +157,7 @@ pub(crate) fn defer_problem(job: &Job, prepared: Result<(), Error>) -> Result<()
 /// Lets a new anchor's entries pass the loop guard if the remote cannot have sent them.
 pub(crate) async fn note_new_remote(job: &Job, cursor: &PulsarCursor) -> Result<(), Error> {
     let Job { remote, options, replication, .. } = job;
-    let may_forward = options.forward || !remote.subscriptions.is_empty();
+    let may_forward = options.forward || !remote.carry.subscriptions.is_empty();
     let Some(destination) = remote.destination().filter(|_| may_forward) else {
         return Ok(());
     };

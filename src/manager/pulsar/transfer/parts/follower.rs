@@ -196,7 +196,7 @@ impl<'a> Follower<'a> {
             }
         })?;
         let anchor = Anchor::of(cursor).await;
-        let unselected = restrict(&mut positions, &self.job.remote.subscriptions, &anchor);
+        let unselected = restrict(&mut positions, &self.job.remote.carry.subscriptions, &anchor);
         Notes::update(cursor, |notes| {
             notes.unselected = unselected;
             notes.topic_start = Some(positions.start);

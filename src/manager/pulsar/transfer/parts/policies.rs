@@ -45,7 +45,7 @@ pub(super) async fn follow(job: &Job, source: &PulsarSource, cursor: &PulsarCurs
         let stored = Notes::of(cursor).await.policy_problem.map(Error::other);
         job.replication.update_pulsar(|it| it.policy_problem = stored.or_else(|| failure.clone()));
         (since, logged) = (Instant::now(), failure);
-        is_due = job.remote.policies && !job.options.until_drained;
+        is_due = job.remote.carry.policies && !job.options.until_drained;
         sleep(source.survey_interval() * SURVEYS_PER_SYNC).await;
     }
     std::future::pending().await
@@ -53,7 +53,7 @@ pub(super) async fn follow(job: &Job, source: &PulsarSource, cursor: &PulsarCurs
 
 /// Call it after the backlog is drained and the subscriptions exist.
 pub(super) async fn finish(job: &Job, cursor: &PulsarCursor) -> Result<(), Error> {
-    if !job.remote.policies && RunOptions::of(&cursor.progress()).policies {
+    if !job.remote.carry.policies && RunOptions::of(&cursor.progress()).carry.policies {
         job.replication.add_notice(
             "an earlier run had --policies, and this one has not updated them; run it again with that option",
         );
@@ -89,7 +89,7 @@ async fn sync(job: &Job, cursor: &PulsarCursor, since: Instant) -> Result<(), Er
 }
 
 fn policy_sync(job: &Job, since: Instant) -> Option<PolicySync<'_>> {
-    job.remote.policies.then(|| PolicySync::shared(&*job.source, &job.remote, since))
+    job.remote.carry.policies.then(|| PolicySync::shared(&*job.source, &job.remote, since))
 }
 
 fn recently(job: &Job) -> Instant {

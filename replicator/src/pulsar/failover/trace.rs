@@ -1,0 +1,51 @@
+//! What a partition shows of having come from another cluster.
+
+use super::standby::{TAIL_ENTRIES, newest_copy};
+use super::topic::Topic;
+use crate::pulsar::client::admin::found;
+use crate::pulsar::client::ledgers::ORIGIN;
+use crate::pulsar::{PulsarError, PulsarRemote, PulsarSource};
+
+/// One partition of a source or a remote.
+pub struct Trace(Topic);
+
+/// The record of a GO or a failover.
+pub struct MovedFrom {
+    /// The partition's name in the old cluster.
+    pub topic: String,
+    /// A failover has not seen that partition.
+    pub is_failover: bool,
+}
+
+impl Trace {
+    /// Sends no request.
+    pub fn at_source(source: &PulsarSource, partition: &str) -> Self {
+        Self(Topic::at_source(source, partition))
+    }
+
+    /// Sends no request.
+    pub fn at_remote(remote: &PulsarRemote, partition: &str) -> Self {
+        Self(Topic::at_remote(remote, partition))
+    }
+
+    /// `None` if no application has moved here from that cluster.
+    pub async fn moved_from(&self, cluster: &str) -> Result<Option<MovedFrom>, PulsarError> {
+        Ok(self.0.arrival(cluster).await?.map(|arrival| MovedFrom {
+            is_failover: arrival.switch.is_some_and(|switch| switch.is_failover()),
+            topic: arrival.topic,
+        }))
+    }
+
+    /// Whether the partition retains entries, and the last ones include no copy from the cluster. If the
+    /// partition `may_be_used` by its applications, more entries are searched.
+    pub async fn has_only_other_entries(
+        &self,
+        cluster: &str,
+        may_be_used: bool,
+    ) -> Result<bool, PulsarError> {
+        let Some(stats) = found(self.0.internal_stats().await)? else { return Ok(false) };
+        let tails = if may_be_used { &TAIL_ENTRIES[..] } else { &TAIL_ENTRIES[..2] };
+        Ok(stats.ledgers.count(ORIGIN, stats.ledgers.end()) > 0
+            && Box::pin(newest_copy(&self.0, &stats.ledgers, cluster, tails)).await?.is_none())
+    }
+}

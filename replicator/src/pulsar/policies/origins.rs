@@ -1,0 +1,99 @@
+//! What a cluster's namespaces and topics have recorded of their originals in another cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value;
+
+use super::provenance::Provenance;
+use super::table::entries;
+use super::{Origin, Policies, Resource};
+use crate::partition::root;
+use crate::pulsar::PulsarError;
+use crate::pulsar::client::admin::permitted;
+use crate::pulsar::source::listing::is_system_topic;
+
+/// The records in the properties of one namespace or topic.
+pub struct Origins {
+    resource: Resource,
+    /// By the property's key.
+    records: BTreeMap<String, Provenance>,
+}
+
+impl Origins {
+    /// A resource that does not exist has none.
+    pub async fn read(policies: &Policies, resource: &Resource) -> Result<Self, PulsarError> {
+        let properties = policies.admin().find(&format!("{}/properties", resource.path()?)).await?;
+        let parse = |(key, value): (&String, &Value)| {
+            Some((key.clone(), serde_json::from_str(value.as_str()?).ok()?))
+        };
+        let records = entries(&properties.unwrap_or_default()).filter_map(parse).collect();
+        Ok(Self { resource: resource.clone(), records })
+    }
+
+    fn record(&self, origin: Origin<'_>) -> Option<&Provenance> {
+        self.records.get(&origin.key(&self.resource))
+    }
+
+    /// Whether any release has synced the resource from this origin.
+    pub fn knows(&self, origin: Origin<'_>) -> bool {
+        self.record(origin).is_some()
+    }
+
+    /// Whether the last sync from this origin was allowed to change a shared namespace.
+    pub fn is_shared(&self, origin: Origin<'_>) -> bool {
+        self.record(origin).is_some_and(|record| record.is_shared)
+    }
+
+    /// The names that the resource has in the cluster. Releases before 0.1.5 stored none.
+    pub fn originals(&self, cluster: &str) -> Vec<&str> {
+        let is_from_cluster = |key: &str, original: &str| {
+            let original = match self.resource {
+                Resource::Namespace(_) => Resource::Namespace(original.into()),
+                _ => Resource::Topic(original.into()),
+            };
+            key == Origin::new(cluster, &original, &self.resource).key(&self.resource)
+        };
+        let named = self.records.iter().filter_map(|(key, record)| {
+            record.original.as_deref().filter(|original| is_from_cluster(key, original))
+        });
+        named.collect()
+    }
+
+    /// Records a topic's original, for a replication that copies no policies. It does nothing if the
+    /// role or the release cannot set the topic's properties.
+    pub async fn mark(
+        policies: &Policies,
+        topic: &Resource,
+        origin: Origin<'_>,
+    ) -> Result<(), PulsarError> {
+        let marked = async {
+            let stored = Self::read(policies, topic).await?;
+            let mut record = stored.record(origin).cloned().unwrap_or_default();
+            let earlier = record.original.replace(origin.name.into());
+            if earlier != record.original && policies.admin().sets_topic_properties().await? {
+                policies.store(topic, &origin.key(topic), &record).await?;
+            }
+            Ok::<_, PulsarError>(())
+        };
+        marked.await.or_else(|error| if error.is_transient() { Err(error) } else { Ok(()) })
+    }
+}
+
+/// Each topic of a namespace that is no system topic, with its partitions that a client has used. A
+/// non-partitioned topic is its own partition.
+pub async fn topics_in(
+    policies: &Policies,
+    namespace: &str,
+) -> Result<BTreeMap<String, BTreeSet<String>>, PulsarError> {
+    let mut topics = BTreeMap::<String, BTreeSet<String>>::new();
+    for partition in policies.list(&format!("namespaces/{namespace}/topics?mode=ALL")).await? {
+        topics.entry(root(&partition).into()).or_default().insert(partition);
+    }
+    let partitioned = policies.list(&format!("persistent/{namespace}/partitioned")).await?;
+    let scalable = permitted(policies.admin().scalable_topics(namespace).await)?;
+    for topic in partitioned.into_iter().chain(scalable.flatten().into_iter().flatten()) {
+        topics.entry(topic).or_default();
+    }
+    topics.retain(|topic, _| !is_system_topic(topic));
+    Ok(topics)
+}
