@@ -1,13 +1,15 @@
-//! Addresses of regions and remotes, secret references, and the configuration file.
+//! Addresses of regions and remotes, secret references, plans, and the configuration file.
 
 mod access;
 mod address;
 mod cluster;
 mod directory;
 pub(crate) mod file;
+mod globs;
 mod location;
 mod pattern;
 mod peer;
+pub(crate) mod plan;
 mod pulsar;
 mod reading;
 mod remote;
@@ -16,6 +18,7 @@ mod secret;
 pub(crate) use self::address::normalized;
 pub(crate) use self::cluster::Cluster;
 pub(crate) use self::directory::{directory, is_unused};
+pub(crate) use self::globs::{Globs, Renames};
 pub(crate) use self::location::{Location, daemon_directory, own_directory, user};
 pub(crate) use self::pattern::full_pattern;
 pub(crate) use self::peer::Peer;

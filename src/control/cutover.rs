@@ -1,5 +1,6 @@
 //! Runs a cut-over for a client, and passes on its declaration of the stop.
 
+use georepl::__private::with_carry;
 use georepl::Error;
 use georepl::admin::{Admin, CutoverOptions};
 use serde_json::Value;
@@ -62,7 +63,7 @@ async fn cut_over(
     options.stopped = live.declares_stop.then_some(stopped);
     options.timeout = live.timeout;
     options.consumers_only = live.consumers_only;
-    let remote = policies.apply(remote.subscriptions(subscriptions));
+    let remote = with_carry(remote, policies.carry(&subscriptions));
     if undo {
         return Box::pin(georepl::__private::undo(admin, &remote, &topics, &options))
             .await

@@ -158,7 +158,8 @@ async fn execute(
         Command::CheckSource { to, policies, map, topics, patterns } => {
             let topics = replicate::named_or_matching(admin, topics, &patterns).await?;
             let (names, admin) = (map.parse()?, &admin.clone().matching(patterns.parse()?));
-            let check = Box::pin(source::check(admin, to.as_ref(), (&names, policies), &topics));
+            let carry = policies.carry(&[]);
+            let check = Box::pin(source::check(admin, to.as_ref(), (&names, &carry), &topics));
             cancellable(inbox, outbox, &progress, check).await?
         }
         Command::Status { topics } => {

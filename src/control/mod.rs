@@ -12,7 +12,6 @@ mod cutover;
 mod dispatch;
 mod failure;
 pub(crate) mod framing;
-mod globs;
 mod ledgers;
 mod lock_file;
 mod overrides;

@@ -4,9 +4,10 @@ use std::collections::HashMap;
 use std::num::{NonZeroU32, NonZeroU64, NonZeroUsize};
 use std::time::{Duration, SystemTime};
 
+use georepl::__private::Carry;
 use georepl::admin::{BlockerReason, InternalStats, Mode, Quorums};
 use georepl::cursor::{ParsePositionError, Position, StartAt};
-use georepl::manager::{self, NameMap, Progress};
+use georepl::manager::{self, Progress, Rate};
 use georepl::replicator::failback::Properties;
 use georepl::replicator::verify::Report;
 use georepl::storage::{DigestType, EntryId, LedgerId};
@@ -14,7 +15,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::failure::Failure;
-pub(crate) use super::globs::Globs;
+use crate::config::plan::{Plan, Rule, Tuning};
+pub(crate) use crate::config::{Globs, Renames};
 use crate::config::{Peer, Pulsar, Remote, Secret};
 
 /// The newest protocol version. An owner refuses newer requests, so raise it with every new field
@@ -308,6 +310,34 @@ pub(crate) struct ReplicateRequest {
     pub(crate) settings: ReplicateSettings,
 }
 
+impl ReplicateRequest {
+    pub(crate) fn plan(&self) -> Plan {
+        let Self { to, topics, quarantine_after, rate, create_topics, settings, .. } = self;
+        let rule = Rule {
+            number: 1,
+            globs: settings.patterns.and(topics),
+            restore: settings.restore,
+            forward: settings.forward,
+            start: settings.start.into(),
+            ttl: settings.ttl,
+            quarantine_after: *quarantine_after,
+            entry_rate: *rate,
+            rate: Rate::UNLIMITED.bytes(settings.byte_rate.unwrap_or(0)),
+            idle_timeout: settings.idle_timeout,
+        };
+        let (messages, bytes) = (settings.remote_rate, settings.remote_byte_rate);
+        let rate = Rate::UNLIMITED.messages(messages.unwrap_or(0)).bytes(bytes.unwrap_or(0));
+        Plan {
+            to: to.clone(),
+            rules: vec![rule],
+            map: settings.map.clone(),
+            carry: settings.policies.carry(&settings.subscriptions),
+            create_topics: *create_topics,
+            tuning: Tuning { rate: messages.or(bytes).map(|_| rate), ..Tuning::default() },
+        }
+    }
+}
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct CutoverRequest {
     pub(crate) to: Pulsar,
@@ -355,19 +385,27 @@ pub(crate) enum Declaration {
     NotConfirmed,
 }
 
-/// The values of `--policies` and `--permissions`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// The values of `--policies`, `--permissions` and `--shared-namespace`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct PolicyFlags {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) policies: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) permissions: bool,
+    /// An older owner may ignore it, because that changes every namespace.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) shared_namespaces: Vec<String>,
 }
 
 impl PolicyFlags {
-    pub(crate) fn apply(self, remote: manager::Remote) -> manager::Remote {
-        remote.policies(self.policies).permissions(self.permissions)
+    pub(crate) fn carry(&self, subscriptions: &[String]) -> Carry {
+        Carry {
+            subscriptions: subscriptions.to_vec(),
+            policies: self.policies,
+            permissions: self.permissions,
+            shared_namespaces: self.shared_namespaces.iter().cloned().collect(),
+        }
     }
 }
 
@@ -391,20 +429,6 @@ pub(crate) struct ReplicateSettings {
     pub(crate) subscriptions: Vec<String>,
     #[serde(flatten)]
     pub(crate) policies: PolicyFlags,
-}
-
-/// The values of `--map`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Renames(pub(crate) Vec<String>);
-
-impl Renames {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    pub(crate) fn parse(&self) -> Result<NameMap, georepl::Error> {
-        NameMap::new(self.0.iter().map(|text| text.parse()).collect::<Result<Vec<_>, _>>()?)
-    }
 }
 
 /// Where a replication without a cursor starts.

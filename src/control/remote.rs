@@ -102,11 +102,7 @@ impl Target {
                 (pulsar::connect(&source.admin, to, &names, request).await?, None)
             }
         };
-        let remote = request
-            .settings
-            .policies
-            .apply(remote.subscriptions(request.settings.subscriptions.clone()));
-        let remote = remote.map(names).provisional_name(&request.to.label());
+        let remote = request.plan().apply(remote).map(names).provisional_name(&request.to.label());
         let address = request.to.address_as(remote.name());
         let target = Self { remote: with_address(remote, address), region };
         if let Err(same_name) = check(target.remote.name()) {

@@ -10,10 +10,9 @@ use std::convert::Infallible;
 use std::time::{Duration, SystemTime};
 
 use futures::{StreamExt, stream};
-use georepl::__private::{Finding, Remedy, counted, group, scope};
+use georepl::__private::{Finding, Remedy, counted, group, scope, selecting};
 use georepl::admin::{Admin, PolicyFinding, PolicyOutcome};
-use georepl::manager::{Manager, Options, Pattern, Progress, Rate, Remote};
-use georepl::replicator::Poison;
+use georepl::manager::{Manager, Options, Pattern, Progress, Remote};
 use georepl::replicator::pulsar::failover::Subscriptions;
 use serde_json::json;
 use wildmatch::WildMatch;
@@ -88,9 +87,10 @@ pub(super) async fn run(
     if has_waited && region.is_some() && request.settings.start == InitialPosition::Latest {
         request.settings.start = InitialPosition::Time(start);
     }
-    let remote = request.remote_rate().into_iter().fold(target.remote.clone(), Remote::rate);
+    let remote = selecting(&target.remote, selected.parse()?, &[]);
     let budget = request.settings.memory_budget.map(Limit::MemoryBudget);
-    let rate = request.remote_rate().map(|rate| Limit::RemoteRate(remote.name().to_owned(), rate));
+    let rate =
+        request.plan().tuning.rate.map(|rate| Limit::RemoteRate(remote.name().to_owned(), rate));
     let overrides = [budget, rate].map(|it| it.map(|it| owner.overrides.begin(manager, it)));
     manager.set_selection_except(remote.name(), &selected.matching, &selected.except);
     let mut group = Group::new(manager, &remote, &request, selection);
@@ -156,6 +156,9 @@ async fn commands_for_owners(
     options.extend(settings.forward.then_some("--forward"));
     options.extend(settings.policies.policies.then_some("--policies"));
     options.extend(settings.policies.permissions.then_some("--permissions"));
+    for namespace in &settings.policies.shared_namespaces {
+        options.extend(["--shared-namespace", namespace]);
+    }
     for rename in &settings.map.0 {
         options.extend(["--map", rename]);
     }
@@ -385,7 +388,7 @@ async fn record(manager: &Manager, topics: &[String], remote: &str, not_ready: &
 
 impl ReplicateRequest {
     fn options(&self, is_pulsar: bool) -> Options {
-        let Self { topics, until, quarantine_after, rate, settings, .. } = self;
+        let Self { topics, until, settings, .. } = self;
         let options = match until {
             Until::End => Options::new().until_drained(),
             Until::Stopped if !settings.patterns.is_empty() => Options::new().until_deleted(),
@@ -393,20 +396,6 @@ impl ReplicateRequest {
             // A blocked topic shows in the progress and in `why` while the others continue.
             Until::Stopped => Options::new(),
         };
-        let options = if settings.restore { options.restore() } else { options };
-        let options = if settings.forward { options.forward() } else { options };
-        let options = rate.map_or(options, |rate| options.entry_rate(rate));
-        let options = settings.idle_timeout.map_or(options, |it| options.idle_timeout(Some(it)));
-        options
-            .poison(quarantine_after.map_or(Poison::Block, |after| Poison::Quarantine { after }))
-            .start(settings.start.into())
-            .ttl(settings.ttl.unwrap_or_default())
-            .rate(Rate::UNLIMITED.bytes(settings.byte_rate.unwrap_or(0)))
-    }
-
-    fn remote_rate(&self) -> Option<Rate> {
-        let (messages, bytes) = (self.settings.remote_rate, self.settings.remote_byte_rate);
-        let rate = Rate::UNLIMITED.messages(messages.unwrap_or(0)).bytes(bytes.unwrap_or(0));
-        messages.or(bytes).map(|_| rate)
+        self.plan().rules[0].options(options)
     }
 }

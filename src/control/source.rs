@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use georepl::__private::{check_with_refusals, root};
+use georepl::__private::{Carry, check_with_refusals, merge_shared, root, with_carry};
 use georepl::Error;
 use georepl::admin::{Admin, PolicyFinding, PolicyOutcome};
 use georepl::manager::NameMap;
@@ -13,7 +13,7 @@ use georepl::replicator::pulsar::failover::Subscriptions;
 use georepl::replicator::pulsar::source::Checked;
 use georepl::replicator::pulsar::{Grade, PulsarRemote, PulsarSource};
 
-use super::protocol::{CheckRow, Command, PolicyFlags};
+use super::protocol::{CheckRow, Command};
 use super::pulsar;
 use crate::config::Pulsar;
 
@@ -44,7 +44,7 @@ pub(super) fn admit(admin: &Admin, command: &Command) -> Result<(), Error> {
 pub(super) async fn check(
     admin: &Admin,
     to: Option<&Pulsar>,
-    (names, policies): (&NameMap, PolicyFlags),
+    (names, carry): (&NameMap, &Carry),
     named: &[String],
 ) -> Result<Vec<CheckRow>, Error> {
     let not_pulsar = || Error::invalid("this check needs a Pulsar cluster as its source");
@@ -65,16 +65,15 @@ pub(super) async fn check(
     if let Some(to) = to {
         to.name().map(|name| admin.manager().check_remote_name(name)).transpose()?;
         let mut differences = Vec::new();
-        if let Some(name) = to.name().filter(|_| policies.policies) {
-            let remote = policies.apply(pulsar::named(admin, to, name, names, false)?);
+        if let Some(name) = to.name().filter(|_| carry.policies) {
+            let remote = with_carry(pulsar::named(admin, to, name, names, false)?, carry.clone());
             differences = admin.compare_policies(&remote, named).await?;
             let equal = (Grade::Ok, "the remote has the source's policies".into());
             findings.extend(differences.is_empty().then(|| Checked::new(None, "policies", equal)));
         }
         if to.has_admin() {
             let client = pulsar::client(admin, to, names)?;
-            findings
-                .extend(Box::pin(check_grants(source, &client, names, &topics, policies)).await);
+            findings.extend(Box::pin(check_grants(source, &client, names, &topics, carry)).await);
         }
         let is_missing = |topic: &String| {
             let mut missing = differences.iter().filter(|it| it.setting == "namespace");
@@ -88,16 +87,16 @@ pub(super) async fn check(
         for topic in &planned {
             findings.extend(Box::pin(target.check_planned(source, topic)).await);
         }
-        if policies.policies {
+        if carry.policies {
             let client = pulsar::client(admin, to, names)?;
             for finding in &mut findings {
                 regrade_as_planned(source, &client, names, &differences, finding).await;
             }
         }
-        for finding in &differences {
+        for finding in &merge_shared(differences.iter()) {
             let member = format!("persistent://{}/*", finding.resource);
             let may_be_shared =
-                names.apply(&member) != member && (policies.permissions || !is_missing(&member));
+                names.apply(&member) != member && (carry.permissions || !is_missing(&member));
             findings.push(difference(finding, may_be_shared));
         }
     }
@@ -146,7 +145,7 @@ async fn check_grants(
     remote: &PulsarRemote,
     names: &NameMap,
     topics: &[String],
-    flags: PolicyFlags,
+    carry: &Carry,
 ) -> Vec<Checked> {
     let warning = |namespace: Option<&str>, detail| {
         Checked::new(namespace, "permissions", (Grade::Warning, detail))
@@ -155,7 +154,7 @@ async fn check_grants(
     let describe = |Lockout { namespace, is_certain, detail }| {
         warning(Some(&namespace), if is_certain { detail + BLOCKS } else { detail })
     };
-    match lockouts(source, remote, &pairs, |_| flags.permissions).await {
+    match lockouts(source, remote, &pairs, |_| carry.permissions).await {
         Ok(found) => found.into_iter().map(describe).collect(),
         Err(error) => vec![warning(None, format!("cannot compare the grants: {error}"))],
     }
@@ -167,6 +166,7 @@ fn difference(finding: &PolicyFinding, may_be_shared: bool) -> Checked {
     let PolicyFinding { resource, setting, outcome, source, remote, detail, .. } = finding;
     let grade = match outcome {
         PolicyOutcome::Failed => Grade::Failed,
+        PolicyOutcome::Held if !finding.shared_with.is_empty() => Grade::Failed,
         PolicyOutcome::Waiting => Grade::Ok,
         PolicyOutcome::Pending if !may_be_shared => Grade::Ok,
         _ => Grade::Warning,

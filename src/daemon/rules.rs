@@ -1,15 +1,13 @@
-//! Turns the `[remote.NAME]` and `[[rule]]` tables into the manager's rules.
+//! Checks the configuration's plans, and turns them into the manager's rules.
 
 use std::collections::BTreeMap;
-use std::num::{NonZeroU32, NonZeroU64};
 
-use georepl::manager::{Options, Pattern, Remote, Rule, Rules};
-use georepl::replicator::{Poison, Rate};
+use georepl::manager::{Options, Pattern, Rule, Rules};
 use georepl::{Error, Region};
 
-use crate::config::file::{ByteRate, Config, RemoteTable, RuleTable, Text};
-use crate::config::{self, Location, full_pattern};
-use crate::control::protocol::Renames;
+use crate::config::file::{Config, RemoteTable};
+use crate::config::plan::{Invalid, Plan};
+use crate::config::{self, Location};
 use crate::control::{Owner, Target};
 
 /// The clients of the configured remotes. A reload keeps those whose address is unchanged, so that
@@ -20,12 +18,12 @@ pub(super) struct Remotes(BTreeMap<Identity, Target>);
 /// The name, the address, `create_topics` and `map`.
 type Identity = (String, String, bool, Vec<String>);
 
-fn identity(name: &str, table: &RemoteTable) -> Identity {
+fn identity(name: &str, plan: &Plan) -> Identity {
     (
         name.to_owned(),
-        serde_json::json!(table.url.0).to_string(),
-        table.create_topics,
-        table.map.0.clone(),
+        serde_json::json!(plan.to).to_string(),
+        plan.create_topics,
+        plan.map.0.clone(),
     )
 }
 
@@ -33,25 +31,25 @@ impl Remotes {
     /// Creates the missing clients. No remote is contacted.
     pub(super) async fn rules(&mut self, config: &Config, owner: &Owner) -> Result<Rules, Error> {
         let mut rules = Rules::new();
-        for (name, table) in &config.remotes {
+        for (name, plan) in config.plans() {
             let failed =
                 |error: &dyn std::fmt::Display| config.error(&format!("remote.{name}"), error);
             owner.admin().manager().check_remote_name(name).map_err(|error| failed(&error))?;
-            let key = identity(name, table);
+            let key = identity(name, &plan);
             if !self.0.contains_key(&key) {
-                let names = Renames(table.map.0.clone()).parse()?;
                 let target =
-                    Target::named(owner, name, &table.url.0, names, table.create_topics).await;
+                    Target::named(owner, name, &plan.to, plan.map.parse()?, plan.create_topics)
+                        .await;
                 self.0.insert(key.clone(), target.map_err(|error| failed(&error))?);
             }
-            rules = rules.remote(tuned(self.0[&key].remote.clone(), table));
+            rules = rules.remote(plan.apply(self.0[&key].remote.clone()));
         }
-        for table in &config.rules {
-            for pattern in &table.patterns.0 {
-                let rule = Rule::new(&full_pattern(pattern)).options(options(table));
-                let rule = table.to.0.iter().fold(rule, |rule, remote| rule.to(remote.as_str()));
-                let except = table.except.0.iter().map(|pattern| full_pattern(pattern));
-                rules = rules.rule(except.fold(rule, |rule, pattern| rule.except(&pattern)));
+        for (planned, remotes) in config.numbered_rules() {
+            for glob in &planned.globs.matching {
+                let rule = Rule::new(glob).options(planned.options(Options::new()));
+                let rule = remotes.iter().fold(rule, Rule::to);
+                rules = rules
+                    .rule(planned.globs.except.iter().fold(rule, |rule, glob| rule.except(glob)));
             }
         }
         Ok(rules)
@@ -59,8 +57,8 @@ impl Remotes {
 
     /// Closes the clients that this configuration does not use, or all of them.
     pub(super) async fn close_unused(&mut self, config: Option<&Config>) {
-        let tables = config.iter().flat_map(|config| &config.remotes);
-        let used: Vec<_> = tables.map(|(name, table)| identity(name, table)).collect();
+        let plans = config.into_iter().flat_map(Config::plans);
+        let used: Vec<_> = plans.map(|(name, plan)| identity(name, &plan)).collect();
         let unused: Vec<_> = self.0.extract_if(.., |key, _| !used.contains(key)).collect();
         for ((remote, ..), target) in unused {
             if let Err(error) = target.close().await {
@@ -68,46 +66,6 @@ impl Remotes {
             }
         }
     }
-}
-
-fn tuned(remote: Remote, table: &RemoteTable) -> Remote {
-    let mut limits = remote.current_limits().clone();
-    limits.window_entries = table.window_entries.map_or(limits.window_entries, NonZeroU32::get);
-    limits.window_bytes = table.window_size.map_or(limits.window_bytes, |it| it.bytes().get());
-    limits.receipt_timeout = table.receipt_timeout.map_or(limits.receipt_timeout, |it| it.0);
-    if let Some(delay) = table.max_retry_delay {
-        for backoff in [&mut limits.open_backoff, &mut limits.refused_backoff] {
-            (backoff.first, backoff.longest) = (backoff.first.min(delay.0), delay.0);
-        }
-    }
-    let remote = remote.subscriptions(table.subscriptions.0.clone());
-    let remote = remote.policies(table.policies).permissions(table.permissions);
-    remote.limits(limits).rate(rate(table.messages_per_second, table.bytes_per_second))
-}
-
-fn rate(messages: Option<NonZeroU64>, bytes: Option<Text<ByteRate>>) -> Rate {
-    let bytes = bytes.map_or(0, |it| it.bytes().get());
-    Rate::UNLIMITED.messages(messages.map_or(0, NonZeroU64::get)).bytes(bytes)
-}
-
-fn options(table: &RuleTable) -> Options {
-    let mut options = Options::new().rate(rate(table.messages_per_second, table.bytes_per_second));
-    if table.forward {
-        options = options.forward();
-    }
-    if let Some(start) = table.start {
-        options = options.start(start.0);
-    }
-    if let Some(ttl) = table.ttl {
-        options = options.ttl(ttl.0);
-    }
-    if let Some(after) = table.quarantine_after {
-        options = options.poison(Poison::Quarantine { after: after.get() });
-    }
-    if let Some(timeout) = table.idle_timeout {
-        options = options.idle_timeout(Some(timeout.0));
-    }
-    options
 }
 
 /// Checks the remotes with their secrets, and the rules.
@@ -127,10 +85,6 @@ pub(super) fn check(config: &Config) -> Result<(), Error> {
         if !rule.except.0.iter().all(is_pattern) {
             return error("except", pattern.to_owned());
         }
-        let is_pulsar = matches!(config.region.0, Location::Pulsar(_));
-        if let Err(why) = options(rule).check(is_pulsar) {
-            return error(if is_pulsar { "quarantine_after" } else { "start" }, why.to_string());
-        }
         if rule.to.0.is_empty() {
             return error("to", "expected the name of at least one remote".to_owned());
         }
@@ -141,6 +95,10 @@ pub(super) fn check(config: &Config) -> Result<(), Error> {
             Some(_) => return error("to", "expected the NAME of a [remote.NAME] table".to_owned()),
             None => {}
         }
+    }
+    for (name, plan) in config.plans() {
+        let invalid = |Invalid { field, why }| config.error(&field.key(name), why);
+        plan.validate(&config.region.0).map_err(invalid)?;
     }
     Ok(())
 }
@@ -175,28 +133,6 @@ fn check_remote(config: &Config, name: &str, table: &RemoteTable) -> Result<(), 
     client.map_err(|why| error(".url", &why))?;
     if let Some(other) = table.url.0.name().filter(|other| *other != name) {
         return Err(error(".url", &format!("the address names the cluster {other}, not {name}")));
-    }
-    table.url.0.check_shard(&config.region.0).map_err(|why| error(".url", &why))?;
-    Renames(table.map.0.clone()).parse().map_err(|why| error(".map", &why))?;
-    if !table.subscriptions.0.is_empty() {
-        table
-            .url
-            .0
-            .check_subscriptions(&config.region.0)
-            .map_err(|why| error(".subscriptions", &why))?;
-    }
-    if table.policies {
-        let is_pulsar = matches!(config.region.0, config::Location::Pulsar(_));
-        let named = match &table.url.0 {
-            config::Remote::Pulsar(to) => config::Remote::Pulsar(to.with_name(name)),
-            other => other.clone(),
-        };
-        named.check_policies(is_pulsar).map_err(|why| error(".policies", &why))?;
-    } else if table.permissions {
-        return Err(error(".permissions", &"it needs policies = true"));
-    }
-    if table.create_topics && !table.url.0.has_admin() {
-        return Err(error(".create_topics", &"it needs a Pulsar address with ?admin=URL"));
     }
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, ValueHint};
 
 use super::common::{MapArg, Output, topic};
-use super::settings::MatchArg;
+use super::settings::{MatchArg, SharedArg};
 
 pub(super) const EXAMPLES: &str = "\
 Examples:
@@ -40,6 +40,8 @@ pub(crate) struct FailoverArgs {
     pub(crate) verbose: bool,
     #[command(flatten)]
     pub(crate) map: MapArg,
+    #[command(flatten)]
+    pub(crate) shared: SharedArg,
     #[command(flatten)]
     pub(crate) output: Output,
 }

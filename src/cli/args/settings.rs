@@ -8,6 +8,7 @@ use georepl::manager::{self, Pattern};
 
 use super::common::MapArg;
 use crate::config::file::{ByteRate, FromText};
+use crate::config::plan::shared_namespace;
 use crate::control::protocol::{Globs, InitialPosition, Move, PolicyFlags, ReplicateSettings};
 
 #[derive(Args)]
@@ -101,14 +102,25 @@ pub(crate) struct PolicyArgs {
     /// delete or refuse the copies, such as a TTL, wait for cutover
     #[arg(long)]
     policies: bool,
-    /// With --policies, also include grants and the tenants' admin roles
+    /// With --policies, also include grants, and the admin roles of a tenant that has no other namespaces
+    /// at the remote
     #[arg(long, requires = "policies")]
     permissions: bool,
+    #[command(flatten)]
+    shared: SharedArg,
+}
+
+#[derive(Args)]
+pub(crate) struct SharedArg {
+    /// Let the policies and grants change this namespace of the remote although it has other topics,
+    /// which then get them too. May be repeated
+    #[arg(long = "shared-namespace", value_name = "TENANT/NAMESPACE", value_parser = shared_namespace)]
+    pub(crate) namespaces: Vec<String>,
 }
 
 impl From<PolicyArgs> for PolicyFlags {
-    fn from(PolicyArgs { policies, permissions }: PolicyArgs) -> Self {
-        Self { policies, permissions }
+    fn from(PolicyArgs { policies, permissions, shared }: PolicyArgs) -> Self {
+        Self { policies, permissions, shared_namespaces: shared.namespaces }
     }
 }
 

@@ -1,6 +1,7 @@
 //! The configuration file of `georepl run`. docs/reference/configuration.md describes each key.
 
 mod document;
+mod plans;
 mod values;
 
 use std::collections::BTreeMap;
@@ -104,6 +105,8 @@ pub(crate) struct RemoteTable {
     pub(crate) policies: bool,
     #[serde(default)]
     pub(crate) permissions: bool,
+    #[serde(default)]
+    pub(crate) shared_namespaces: List,
     pub(crate) messages_per_second: Option<NonZeroU64>,
     pub(crate) bytes_per_second: Option<Text<ByteRate>>,
     pub(crate) window_entries: Option<NonZeroU32>,

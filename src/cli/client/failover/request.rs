@@ -23,6 +23,12 @@ pub(super) fn of(args: FailoverArgs) -> Result<Failover, Error> {
     renames.0.sort();
     renames.0.dedup();
 
+    let plan = config.as_ref().and_then(|config| config.plan(name));
+    let shared = plan
+        .into_iter()
+        .flat_map(|plan| plan.carry.shared_namespaces)
+        .chain(args.shared.namespaces);
+
     // `--except` alone narrows the rules.
     let globs = args.matching.globs().and(&args.topics);
     let rules = config.as_ref().filter(|_| globs.matching.iter().all(|it| it == "*"));
@@ -30,7 +36,10 @@ pub(super) fn of(args: FailoverArgs) -> Result<Failover, Error> {
         from: source_name(args.source.as_deref(), config.as_ref())?,
         is_name_typed: args.source.as_deref().is_some_and(is_name),
         listing: Admin::new(Manager::for_pulsar(to.source()?)),
-        remote: PulsarTarget::new(to.remote(None)?).map(renames.parse()?).named(name),
+        remote: PulsarTarget::new(to.remote(None)?)
+            .map(renames.parse()?)
+            .named(name)
+            .shared_namespaces(shared),
         patterns: rules
             .map_or_else(|| globs.parse(), |it| patterns_of_rules(it, name, &globs.except))?,
         may_match_nothing: rules.is_some(),

@@ -18,7 +18,8 @@ use super::view::View;
 use crate::cli::args::{ReplicateArgs, until};
 use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
-use crate::config::{Location, Remote};
+use crate::config::Location;
+use crate::config::plan::Invalid;
 use crate::control::protocol::{
     Command, InitialPosition, ReplicateRequest, ReplicateSettings, Replicated,
 };
@@ -40,27 +41,16 @@ pub(super) async fn run(args: ReplicateArgs, interrupt: Interrupt) -> Result<Hea
         output,
     } = args;
     let from = bookies.apply(from, shard)?;
-    to.check_shard(&from).map_err(|why| Failure::new(Exit::Usage, why))?;
-    let has_admin = to.has_admin();
-    if create_topics && !has_admin {
-        let message = "--create-topics needs a Pulsar address with ?admin=http://host:8080";
-        return Err(Failure::new(Exit::Usage, message));
-    }
     // The owner process has another working directory.
     let (to, until, settings) = (to.absolute(), until(follow), ReplicateSettings::from(*settings));
-    if !settings.subscriptions.is_empty() {
-        to.check_subscriptions(&from).map_err(|why| Failure::new(Exit::Usage, why))?;
-    }
-    if settings.policies.policies {
-        let is_relay = settings.restore || (settings.forward && matches!(to, Remote::Region(_)));
-        let has_any = matches!(from, Location::Pulsar(_)) || is_relay;
-        to.check_policies(has_any).map_err(|why| Failure::new(Exit::Usage, why))?;
-    }
-    let create_topics = create_topics || (settings.restore && has_admin);
+    let create_topics = create_topics || (settings.restore && to.has_admin());
     let started = SystemTime::now();
     let mut logged = FindingLog::new(follow, topics.len() > 1 || !settings.patterns.is_empty());
     let mut request =
         ReplicateRequest { to, topics, until, quarantine_after, rate, create_topics, settings };
+    let invalid =
+        |Invalid { field, why }| Failure::new(Exit::Usage, format!("{}: {why}", field.flag()));
+    request.plan().validate(&from).map_err(invalid)?;
     let mut timeout = ATTACH_TIMEOUT;
     let mut log = ProgressLog::default();
     let (named, globs) = (request.topics.clone(), request.settings.patterns.clone());

@@ -1,7 +1,7 @@
-//! The values of `--match` and `--except`.
+//! The values of `--match`, `--except` and `--map`.
 
 use georepl::Error;
-use georepl::manager::Pattern;
+use georepl::manager::{NameMap, Pattern};
 use serde::{Deserialize, Serialize};
 
 /// Globs for full topic names.
@@ -70,5 +70,19 @@ impl From<Globs> for Encoded {
         } else {
             Self::WithExceptions { r#match: matching, except }
         }
+    }
+}
+
+/// The values of `--map`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Renames(pub(crate) Vec<String>);
+
+impl Renames {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn parse(&self) -> Result<NameMap, Error> {
+        NameMap::new(self.0.iter().map(|text| text.parse()).collect::<Result<Vec<_>, _>>()?)
     }
 }
