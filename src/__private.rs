@@ -2,6 +2,10 @@
 //!
 //! A report from an older process has only text, which then becomes the finding's detail.
 
+use std::convert::Infallible;
+
+use futures::future::BoxFuture;
+
 use crate::admin::{Admin, CursorStatus, Mode, RemoteChange, ReplicationStatus, Status};
 use crate::error::Error;
 pub use crate::finding::{
@@ -9,7 +13,7 @@ pub use crate::finding::{
     split,
 };
 use crate::manager::assess::{Reason, paused};
-use crate::manager::{Manager, Pattern, Progress, Remote, Snapshot};
+use crate::manager::{Manager, NameMap, Pattern, Progress, Remote, Snapshot, selection};
 pub use crate::source::Carry;
 
 /// For the commands that are suggested without a report's selection.
@@ -33,6 +37,34 @@ pub fn with_carry(remote: Remote, carry: Carry) -> Remote {
 /// The remote of a command that starts the replications of these topics itself.
 pub fn selecting(remote: &Remote, patterns: Vec<Pattern>, topics: &[String]) -> Remote {
     remote.selecting(patterns, topics)
+}
+
+/// A selection does not fail for it while another pattern has topics.
+pub fn may_match_nothing(mut pattern: Pattern) -> Pattern {
+    pattern.may_match_nothing = true;
+    pattern
+}
+
+/// The patterns, exceptions, mappings and subscription globs that have no effect on the `selected` topics.
+pub fn review_selection<'a>(
+    manager: &'a Manager,
+    patterns: &'a [Pattern],
+    names: &'a NameMap,
+    subscriptions: &'a [String],
+    selected: &'a [String],
+) -> BoxFuture<'a, Vec<Finding>> {
+    Box::pin(selection::review(manager.source(), patterns, names, subscriptions, selected))
+}
+
+/// The exceptions and mappings that can apply to no topic, whichever the source has.
+pub fn never_matching(patterns: &[Pattern], names: &NameMap) -> Vec<Finding> {
+    let found = selection::unmatched(patterns, names, &[]).into_iter();
+    found.filter(|found| found.resolved_by.is_none()).map(|found| found.finding).collect()
+}
+
+/// For a command that follows, and has reported the findings of its selection itself.
+pub fn follow_selection<'a>(manager: &'a Manager, remote: &'a Remote) -> BoxFuture<'a, Infallible> {
+    Box::pin(selection::follow(manager.source(), remote, None))
 }
 
 /// The `given` address, or where a region has last reached the remote. `None` if a running replication
@@ -117,3 +149,5 @@ pub use crate::admin::failover::{Failover, FailoverPartition, FailoverReport};
 pub use crate::admin::policies::merge_shared;
 #[cfg(feature = "pulsar")]
 pub use crate::manager::pulsar::check_with_refusals;
+#[cfg(feature = "pulsar")]
+pub use crate::manager::pulsar::split_applications;

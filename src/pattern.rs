@@ -1,5 +1,6 @@
 //! Patterns for topic names.
 
+use std::collections::HashSet;
 use std::fmt;
 
 use georepl_replicator::partition_of;
@@ -32,6 +33,8 @@ pub struct Pattern {
     /// The full form, if the glob is a short one.
     full: Option<WildMatch>,
     exceptions: Vec<Self>,
+    /// It comes from a rule, which may wait for its first topic.
+    pub(crate) may_match_nothing: bool,
 }
 
 impl Pattern {
@@ -57,6 +60,25 @@ impl Pattern {
         let matches = |name| self.full.iter().chain([&self.literal]).any(|it| it.matches(name));
         (matches(topic) || partition_of(topic).is_some_and(|(name, _)| matches(name)))
             && !self.exceptions.iter().any(|it| it.matches(topic))
+    }
+
+    pub(crate) fn exceptions(&self) -> &[Self] {
+        &self.exceptions
+    }
+
+    pub(crate) fn ignoring_exceptions(&self) -> Self {
+        Self { exceptions: Vec::new(), ..self.clone() }
+    }
+
+    /// Whether any name can match both globs. It ignores the exceptions.
+    pub(crate) fn overlaps(&self, other: &Self) -> bool {
+        let forms = |pattern: &Self| {
+            let (short, full) = (pattern.to_string(), Self::expand(&pattern.to_string()));
+            [format!("{full}-partition-*"), short, full]
+        };
+        let (ours, theirs) = (forms(self), forms(other));
+        ours[1..].iter().any(|glob| theirs.iter().any(|other| intersect(glob, other)))
+            || theirs[1..].iter().any(|other| intersect(&ours[0], other))
     }
 
     /// The full form of a topic name or a glob.
@@ -138,6 +160,7 @@ impl Pattern {
             literal: WildMatch::new(glob),
             full: full.as_deref().map(WildMatch::new),
             exceptions: Vec::new(),
+            may_match_nothing: false,
         }
     }
 
@@ -150,6 +173,31 @@ impl Pattern {
         }
         Ok(())
     }
+}
+
+/// Whether some text matches both globs.
+fn intersect(first: &str, second: &str) -> bool {
+    let [first, second] = [first, second].map(|glob| Vec::from_iter(glob.chars()));
+    let (mut seen, mut pending) = (HashSet::new(), vec![(0, 0)]);
+    while let Some((left, right)) = pending.pop() {
+        if !seen.insert((left, right)) {
+            continue;
+        }
+        match (first.get(left), second.get(right)) {
+            (None, None) => return true,
+            // A `*` ends here, or takes the other glob's next character.
+            (Some('*'), Some(_)) | (Some(_), Some('*')) => {
+                pending.extend([(left + 1, right), (left, right + 1)]);
+            }
+            (Some('*'), None) => pending.push((left + 1, right)),
+            (None, Some('*')) => pending.push((left, right + 1)),
+            (Some(a), Some(b)) if a == b || [a, b].contains(&&'?') => {
+                pending.push((left + 1, right + 1))
+            }
+            _ => {}
+        }
+    }
+    false
 }
 
 impl fmt::Display for Pattern {
@@ -167,6 +215,26 @@ impl fmt::Debug for Pattern {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn globs_overlap_only_if_a_name_can_match_both() {
+        for (first, second, expected) in [
+            ("persistent://shop/*", "persistent://public/default/*-DLQ", false),
+            ("persistent://shop/*", "persistent://*/*-DLQ", true),
+            ("persistent://shop/*/a?", "persistent://shop/eu/*b", true),
+            ("persistent://shop/eu/a*", "persistent://shop/eu/b*", false),
+            ("persistent://shop/eu/a", "persistent://shop/eu/a-partition-1", true),
+            ("shop/*", "customers", false),
+            ("*", "customers", true),
+        ] {
+            let [first, second] = [first, second].map(Pattern::unchecked);
+            assert_eq!(
+                [first.overlaps(&second), second.overlaps(&first)],
+                [expected; 2],
+                "{first} {second}"
+            );
+        }
+    }
 
     #[test]
     fn widened_pattern_keeps_its_namespaces() {

@@ -7,7 +7,7 @@ pub use georepl_replicator::pulsar::policies::{PolicyFinding, PolicyOutcome};
 use super::Admin;
 use crate::error::Error;
 use crate::manager::Remote;
-use crate::manager::pulsar::PolicySync;
+use crate::manager::pulsar::{PolicySync, copy_namespaces};
 use crate::pattern::Pattern;
 
 impl Admin {
@@ -53,11 +53,7 @@ impl Admin {
     /// Copies the namespaces that the [patterns](Self::matching) select, also those without a topic.
     #[doc(hidden)]
     pub fn copy_namespaces<'a>(&'a self, remote: &'a Remote) -> BoxFuture<'a, Result<(), Error>> {
-        async move {
-            let sync = PolicySync::shared(self.source(), remote, tokio::time::Instant::now());
-            sync.examine_namespaces(&self.patterns).await
-        }
-        .boxed()
+        copy_namespaces(self.source(), remote, &self.patterns).boxed()
     }
 
     /// With the `named` topics of the command, it also examines the namespaces that have none.

@@ -47,7 +47,9 @@ impl Admin {
         let mut topics =
             self.unless_stalled(self.source().topics(&self.patterns, &|_| false)).await?;
         topics.retain(|topic| self.patterns.iter().any(|it| it.matches(topic)));
-        match self.patterns.iter().find(|it| !topics.iter().any(|topic| it.matches(topic))) {
+        let mut required =
+            self.patterns.iter().filter(|pattern| topics.is_empty() || !pattern.may_match_nothing);
+        match required.find(|it| !topics.iter().any(|topic| it.matches(topic))) {
             Some(pattern) => Err(Error::new(ErrorKind::NotFound, pattern.describe_unmatched())),
             None => Ok(topics),
         }

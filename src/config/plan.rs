@@ -4,7 +4,8 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use georepl::__private::{Carry, with_carry};
-use georepl::manager::{self, Options, Rate, Start};
+use georepl::Error;
+use georepl::manager::{self, Options, Pattern, Rate, Start};
 use georepl::replicator::Poison;
 
 use super::{Globs, Location, Remote, Renames};
@@ -144,6 +145,12 @@ impl Plan {
             field.check(rule.options(Options::new()).check(is_pulsar))?;
         }
         Ok(())
+    }
+
+    /// Those of all rules, each with its exceptions.
+    pub(crate) fn patterns(&self) -> Result<Vec<Pattern>, Error> {
+        let by_rule: Result<Vec<_>, _> = self.rules.iter().map(|rule| rule.globs.parse()).collect();
+        Ok(by_rule?.concat())
     }
 
     /// Gives the remote's client what the plan carries, and the plan's limits.

@@ -157,9 +157,10 @@ async fn execute(
         }
         Command::CheckSource { to, policies, map, topics, patterns } => {
             let topics = replicate::named_or_matching(admin, topics, &patterns).await?;
-            let (names, admin) = (map.parse()?, &admin.clone().matching(patterns.parse()?));
-            let carry = policies.carry(&[]);
-            let check = Box::pin(source::check(admin, to.as_ref(), (&names, &carry), &topics));
+            let (names, patterns, carry) = (map.parse()?, patterns.parse()?, policies.carry(&[]));
+            let admin = &admin.clone().matching(patterns.clone());
+            let check =
+                Box::pin(source::check(admin, to.as_ref(), (&names, &carry), &topics, &patterns));
             cancellable(inbox, outbox, &progress, check).await?
         }
         Command::Status { topics } => {

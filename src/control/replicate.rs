@@ -6,16 +6,15 @@ mod hold;
 mod selection;
 
 use std::collections::{BTreeMap, HashSet};
-use std::convert::Infallible;
 use std::time::{Duration, SystemTime};
 
 use futures::{StreamExt, stream};
-use georepl::__private::{Finding, Remedy, counted, group, scope, selecting};
+use georepl::__private::{
+    Finding, Remedy, counted, follow_selection, group, review_selection, scope, selecting,
+};
 use georepl::admin::{Admin, PolicyFinding, PolicyOutcome};
 use georepl::manager::{Manager, Options, Pattern, Progress, Remote};
-use georepl::replicator::pulsar::failover::Subscriptions;
 use serde_json::json;
-use wildmatch::WildMatch;
 
 use self::group::{Group, not_started};
 use self::hold::Hold;
@@ -24,13 +23,14 @@ use super::failure::{Exit, Failure};
 use super::framing::{Inbox, Outbox};
 use super::overrides::Limit;
 use super::owner::Owner;
-use super::protocol::{Globs, InitialPosition, ReplicateRequest, Replicated, Reply, Until};
+use super::protocol::{
+    Globs, InitialPosition, ReplicateRequest, ReplicateSettings, Replicated, Reply, Until,
+};
 use super::remote::Target;
 use super::request::report;
 use super::startup::{CONCURRENT_TOPICS, NotReady, first_success};
 
 const CONNECT_RETRY_DELAY: Duration = Duration::from_secs(1);
-const NAMESPACE_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(super) async fn run(
     owner: &Owner,
@@ -53,8 +53,11 @@ pub(super) async fn run(
             owner.admin.create_missing_topics().await?;
         }
         let mut selection = select(&owner.admin, &mut request, outbox).await?;
-        warn(outbox, names.unmatched(&request.topics)).await?;
-        warn_of_unmatched_subscriptions(manager, &request, outbox).await?;
+        let ReplicateSettings { patterns, subscriptions, .. } = &request.settings;
+        let findings =
+            review_selection(manager, &patterns.parse()?, &names, subscriptions, &request.topics)
+                .await;
+        warn(outbox, findings.into_iter().map(|finding| finding.detail).collect()).await?;
         // A new topic is not trimmed until the selection has handled it, even if it does not match.
         let watch = async {
             while request.until == Until::Stopped && region.is_some() {
@@ -112,7 +115,7 @@ pub(super) async fn run(
         None => tokio::select! {
             outcome = group.follow(owner, inbox, outbox) => outcome,
             never = Box::pin(hold.renew()) => match never {},
-            never = Box::pin(follow_namespaces(&owner.admin, &remote, &request)) => match never {},
+            never = follow_selection(manager, &remote), if request.until == Until::Stopped => match never {},
         },
     };
     drop(overrides);
@@ -177,23 +180,6 @@ async fn commands_for_owners(
     commands
 }
 
-/// Copies the namespaces that have no topic, and so no replication.
-async fn follow_namespaces(
-    admin: &Admin,
-    remote: &Remote,
-    request: &ReplicateRequest,
-) -> Infallible {
-    let admin = admin.clone().matching(request.settings.patterns.parse().unwrap_or_default());
-    if !request.settings.policies.policies || request.until != Until::Stopped {
-        return std::future::pending().await;
-    }
-    loop {
-        // The listing of the topics reports the same failures.
-        let _ = admin.copy_namespaces(remote).await;
-        tokio::time::sleep(NAMESPACE_INTERVAL).await;
-    }
-}
-
 /// After the last topic, a run copies the namespaces without one, and a restore the waiting policies.
 async fn finish_policies(
     admin: &Admin,
@@ -214,34 +200,6 @@ async fn finish_policies(
     findings.retain(|it| it.outcome == PolicyOutcome::Copied);
     findings.extend(admin.release_policies(remote, topics).await?);
     Ok(findings)
-}
-
-async fn warn_of_unmatched_subscriptions(
-    manager: &Manager,
-    request: &ReplicateRequest,
-    outbox: &mut Outbox,
-) -> Result<(), Failure> {
-    let Some(source) = manager.pulsar_source() else { return Ok(()) };
-    let mut globs =
-        Vec::from_iter(request.settings.subscriptions.iter().filter(|glob| *glob != "*"));
-    for topic in &request.topics {
-        if globs.is_empty() {
-            break;
-        }
-        // The replication reports a topic that cannot be read.
-        let Ok(found) = Box::pin(Subscriptions::of(source, topic).positions()).await else {
-            continue;
-        };
-        globs.retain(|glob| {
-            !found.mark_deletes.keys().any(|name| WildMatch::new(glob).matches(name))
-        });
-    }
-    let describe = |glob| {
-        format!(
-            "--subscription {glob:?} matches no subscription; check its spelling, and repeat the option for each name"
-        )
-    };
-    warn(outbox, globs.into_iter().map(describe).collect()).await
 }
 
 async fn warn(outbox: &mut Outbox, warnings: Vec<String>) -> Result<(), Failure> {
@@ -292,7 +250,9 @@ async fn select(
             patterns.matching.join(" or ")
         )));
     }
-    let doubtful = unmatched.into_iter().filter(|it| it.to_string() != "*");
+    // Once there is a topic, the review of the selection reports them.
+    let doubtful =
+        unmatched.into_iter().filter(|it| request.topics.is_empty() && it.to_string() != "*");
     warn(outbox, doubtful.map(Pattern::describe_unmatched).collect()).await?;
     while request.topics.is_empty() {
         request.topics = selection.next().await.unwrap_or_default();

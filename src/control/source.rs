@@ -2,10 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use georepl::__private::{Carry, check_with_refusals, merge_shared, root, with_carry};
+use georepl::__private::{
+    Carry, check_with_refusals, merge_shared, review_selection, root, split_applications,
+    with_carry,
+};
 use georepl::Error;
 use georepl::admin::{Admin, PolicyFinding, PolicyOutcome};
-use georepl::manager::NameMap;
+use georepl::manager::{NameMap, Pattern};
 use georepl::replicator::pulsar::__private::{
     Lockout, check_copied_retention, keeps_subscribed, lockouts,
 };
@@ -46,6 +49,7 @@ pub(super) async fn check(
     to: Option<&Pulsar>,
     (names, carry): (&NameMap, &Carry),
     named: &[String],
+    patterns: &[Pattern],
 ) -> Result<Vec<CheckRow>, Error> {
     let not_pulsar = || Error::invalid("this check needs a Pulsar cluster as its source");
     let source = admin.manager().pulsar_source().ok_or_else(not_pulsar)?;
@@ -53,8 +57,19 @@ pub(super) async fn check(
     let topics =
         if named.is_empty() { admin.topics().await? } else { admin.partitions_of(named).await? };
     let mut findings = source.check_name(to.and_then(Pulsar::name)).await;
-    let unmatched = names.unmatched(&topics).into_iter();
-    findings.extend(unmatched.map(|it| Checked::new(None, "map", (Grade::Warning, it))));
+    for finding in
+        review_selection(admin.manager(), patterns, names, &carry.subscriptions, &topics).await
+    {
+        let aspect = if finding.cause.kind == "map" { "map" } else { "selection" };
+        findings.push(Checked::new(None, aspect, (Grade::Warning, finding.detail)));
+    }
+    let remote =
+        to.and_then(|to| Some(pulsar::named(admin, to, to.name()?, names, false))).transpose()?;
+    for warning in
+        split_applications(source, names, remote.as_ref(), &carry.subscriptions, &topics).await
+    {
+        findings.push(Checked::new(None, "retry-topics", (Grade::Warning, warning)));
+    }
     let collision = names.check_all(&topics).err();
     findings.extend(collision.map(|it| Checked::new(None, "map", (Grade::Failed, it.to_string()))));
     for topic in &topics {
@@ -65,9 +80,8 @@ pub(super) async fn check(
     if let Some(to) = to {
         to.name().map(|name| admin.manager().check_remote_name(name)).transpose()?;
         let mut differences = Vec::new();
-        if let Some(name) = to.name().filter(|_| carry.policies) {
-            let remote = with_carry(pulsar::named(admin, to, name, names, false)?, carry.clone());
-            differences = admin.compare_policies(&remote, named).await?;
+        if let Some(remote) = remote.filter(|_| carry.policies) {
+            differences = admin.compare_policies(&with_carry(remote, carry.clone()), named).await?;
             let equal = (Grade::Ok, "the remote has the source's policies".into());
             findings.extend(differences.is_empty().then(|| Checked::new(None, "policies", equal)));
         }

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
 use std::time::SystemTime;
 
+use georepl::__private::never_matching;
 use georepl::manager::Pattern;
 use georepl::{Error, Region};
 use x509_parser::prelude::{ASN1Time, GeneralName, X509Certificate};
@@ -47,6 +48,11 @@ pub(super) fn warnings(Settings { config, http, .. }: &Settings) -> Result<Vec<S
         if let Some(mistake) = Pattern::new(&full_pattern(glob))?.likely_mistake() {
             warnings.push(format!("{key}: {glob:?} may match no topic; {mistake}"));
         }
+    }
+    for (name, plan) in config.plans().filter(|(_, plan)| !plan.rules.is_empty()) {
+        let findings = never_matching(&plan.patterns()?, &plan.map.parse()?);
+        warnings
+            .extend(findings.iter().map(|finding| format!("remote.{name}: {}", finding.detail)));
     }
     let revoked = http.iter().flat_map(|it| it.1.tokens.revoked());
     warnings

@@ -28,8 +28,10 @@ pub(super) struct Context {
     pub(super) source: Arc<dyn TopicSource>,
     /// What the rules can match. A Pulsar source lists nothing else.
     pub(super) patterns: Mutex<Vec<Pattern>>,
-    /// The patterns of the rules that have matched no topic.
-    pub(super) unmatched: Mutex<Vec<(super::Rule, String)>>,
+    /// The warnings about the rules, each with the topics that would resolve it.
+    pub(super) unmatched: Mutex<BTreeMap<String, Option<Pattern>>>,
+    /// The warnings about the subscription globs, by remote.
+    pub(super) unmatched_subscriptions: Mutex<BTreeMap<String, Vec<String>>>,
     /// Why the rules are not applied to a topic, or under `*` to any new one.
     pub(super) rule_errors: Mutex<BTreeMap<Arc<str>, Error>>,
     /// The source's, for the commands of remedies.
@@ -56,6 +58,7 @@ impl Context {
         Self {
             patterns: Mutex::new(vec![Pattern::unchecked("*")]),
             unmatched: Mutex::default(),
+            unmatched_subscriptions: Mutex::default(),
             rule_errors: Mutex::default(),
             losses: losses.clone(),
             survey: Survey::new(source.clone(), slots.clone(), metrics.clone(), losses),

@@ -31,6 +31,7 @@ mod restore;
 mod retries;
 mod rules;
 mod selected;
+pub(crate) mod selection;
 pub(crate) mod shard;
 pub(crate) mod slots;
 mod stall;
@@ -403,11 +404,15 @@ impl Manager {
         self.replications().into_iter().flat_map(of).collect()
     }
 
-    /// A warning for each rule or exception that has selected no topic, and one if another process
-    /// has applied other rules to the region.
+    /// A warning for each rule, exception, mapping or subscription glob that has no effect, and one if
+    /// another process has applied other rules to the region.
     pub fn unmatched(&self) -> Vec<String> {
         let others = self.has_other_rules().then(|| crate::region::OTHER_RULES.to_owned());
-        self.0.context.unmatched.lock().iter().map(|(_, it)| it.clone()).chain(others).collect()
+        let context = &self.0.context;
+        let mut warnings = Vec::from_iter(context.unmatched.lock().keys().cloned());
+        warnings.extend(context.unmatched_subscriptions.lock().values().flatten().cloned());
+        warnings.extend(others);
+        warnings
     }
 
     /// Drops the rules, stops all replications and waits for them. Entries in flight get 10 s.

@@ -9,6 +9,7 @@ use georepl_replicator::verify::{Copied, CopyReader, Digest, Scan, VerifyError};
 use georepl_replicator::{Schema, SchemaError, SchemaSource, Source};
 
 use crate::error::Error;
+use crate::pattern::Pattern;
 
 const SCHEME: &str = "persistent://";
 
@@ -53,6 +54,23 @@ impl FromStr for Rename {
 impl std::fmt::Display for Rename {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}={}", self.from, self.to)
+    }
+}
+
+impl Rename {
+    /// Also if a more specific one applies too.
+    pub(crate) fn applies_to(&self, topic: &str) -> bool {
+        rename(topic, [(&*self.from, "")].into_iter()) != topic
+    }
+
+    /// The topics to which it applies.
+    pub(crate) fn pattern(&self) -> Pattern {
+        let rest = if self.from.split('/').count() < 3 { "/*" } else { "" };
+        Pattern::unchecked(&format!("{SCHEME}{}{rest}", self.from))
+    }
+
+    pub(crate) fn describe_unmatched(&self) -> String {
+        format!("the mapping {self} matches no selected topic; check its spelling")
     }
 }
 
@@ -103,12 +121,12 @@ impl NameMap {
     /// A warning for each rename that applies to none of the topics.
     #[doc(hidden)]
     pub fn unmatched(&self, topics: &[String]) -> Vec<String> {
-        let is_unmatched = |it: &&Rename| {
-            let pair = [(&*it.from, "")];
-            topics.iter().all(|topic| rename(topic, pair.into_iter()) == *topic)
-        };
-        let describe = |it| format!("--map {it} matches no selected topic; check its spelling");
-        self.0.iter().filter(is_unmatched).map(describe).collect()
+        let is_unmatched = |rename: &&Rename| !topics.iter().any(|topic| rename.applies_to(topic));
+        self.0.iter().filter(is_unmatched).map(Rename::describe_unmatched).collect()
+    }
+
+    pub(crate) fn renames(&self) -> &[Rename] {
+        &self.0
     }
 
     /// Refuses topics that would share a name at the remote.

@@ -7,6 +7,7 @@
 mod topic;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,10 +22,14 @@ use tokio::time::{Instant, sleep_until};
 use self::topic::{Plan, Topic};
 use super::context::Context;
 use super::discovery::{TopicWatch, survey_unmatched};
+use super::names::NameMap;
 use super::other_shards;
-use super::remote::Quota;
+use super::remote::{Quota, Remote};
 use super::rules::Rules;
+use super::selection::{self, Unmatched};
 use crate::error::Error;
+use crate::finding::Finding;
+use crate::pattern::Pattern;
 use crate::region;
 
 const RETRY: Backoff = Backoff { first: Duration::from_secs(1), longest: Duration::from_secs(30) };
@@ -75,6 +80,8 @@ struct Task {
     round: Option<Round>,
     /// Stores the rules with the region.
     storing: Option<BoxFuture<'static, Result<(), Arc<str>>>>,
+    /// One for each remote of the rules.
+    selections: FuturesUnordered<BoxFuture<'static, Infallible>>,
 }
 
 enum Entry {
@@ -113,6 +120,7 @@ impl Reconciler {
             timers: BTreeSet::new(),
             round: None,
             storing: None,
+            selections: FuturesUnordered::new(),
         };
         let run = async move {
             tokio::select! {
@@ -155,6 +163,7 @@ impl Task {
                 },
                 Some((topic, applied)) = self.in_flight.next() => self.reconciled(topic, applied),
                 Some(stored) = OptionFuture::from(self.storing.as_mut()) => self.stored(stored),
+                Some(never) = self.selections.next() => match never {},
                 changed = self.watch.changed() => self.topics_changed(changed),
                 Some(name) = freed.recv() => {
                     self.plan.context.survey.request(&name);
@@ -189,6 +198,10 @@ impl Task {
             for remote in &rules.remotes {
                 remote.selected.set_patterns(rules.patterns_to(remote.name()));
             }
+            context.unmatched_subscriptions.lock().clear();
+            let follow =
+                |remote: &Remote| follow_selection(context.clone(), remote.clone()).boxed();
+            self.selections = rules.remotes.iter().map(follow).collect();
             *context.patterns.lock() = rules.patterns();
             context.sharding.get().inspect(|it| it.select(rules.globs()));
             // The topics that a wider listing adds are not new.
@@ -207,9 +220,22 @@ impl Task {
     }
 
     fn note_unmatched(&self) {
-        let unmatched = self.plan.rules.unmatched(self.topics.keys());
-        unmatched.iter().for_each(|(_, warning)| tracing::warn!("{warning}"));
-        *self.plan.context.unmatched.lock() = unmatched;
+        let Plan { context, rules, .. } = &*self.plan;
+        let topics = Vec::from_iter(self.topics.keys().map(Arc::as_ref));
+        let mut warnings = BTreeMap::new();
+        for remote in &rules.remotes {
+            let patterns = rules.patterns_to(remote.name());
+            // A policy can select topics that no rule does.
+            let is_ruled = rules.policy.is_none() && !patterns.is_empty();
+            let names = if is_ruled { remote.names.clone() } else { NameMap::default() };
+            for Unmatched { finding, resolved_by } in
+                selection::unmatched(&patterns, &names, &topics)
+            {
+                warnings.insert(finding.detail, resolved_by);
+            }
+        }
+        warnings.keys().for_each(|warning| tracing::warn!("{warning}"));
+        *context.unmatched.lock() = warnings;
     }
 
     fn store_rules(&mut self, delay: Duration) {
@@ -250,11 +276,12 @@ impl Task {
             Ok(names) => names,
             Err(error) => return tracing::warn!("{error}; will retry"),
         };
+        let is_resolved = |pattern: &Pattern| names.iter().any(|name| pattern.matches(name));
         self.plan
             .context
             .unmatched
             .lock()
-            .retain(|(it, _)| !names.iter().any(|name| it.matches(name)));
+            .retain(|_, resolved_by| !resolved_by.as_ref().is_some_and(is_resolved));
         for name in names {
             let topic = || Entry::Resting(Topic::new(name.clone(), self.listed));
             self.topics.entry(name.clone()).or_insert_with(topic);
@@ -320,6 +347,18 @@ impl Task {
             Some(Entry::Resting(_)) | None => {}
         }
     }
+}
+
+async fn follow_selection(context: Arc<Context>, remote: Remote) -> Infallible {
+    let report = |findings: Vec<Finding>| {
+        let warnings = Vec::from_iter(findings.into_iter().map(|finding| finding.detail));
+        let earlier =
+            context.unmatched_subscriptions.lock().insert(remote.name().into(), warnings.clone());
+        if earlier.is_none() {
+            warnings.iter().for_each(|warning| tracing::warn!(remote = remote.name(), "{warning}"));
+        }
+    };
+    selection::follow(&*context.source, &remote, Some(&report)).await
 }
 
 impl Applied {

@@ -1,6 +1,5 @@
 //! Which topics are replicated to which remotes.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
@@ -186,30 +185,6 @@ impl Rules {
             Some(_) => vec![Pattern::unchecked("*")],
             None => self.rules.iter().map(|rule| rule.pattern.clone()).collect(),
         }
-    }
-
-    /// The rules and exceptions that select none of the topics, each with its warning. A topic may not exist yet, so `*` and an exception count
-    /// only if they look mistaken.
-    pub(super) fn unmatched<'a>(
-        &self,
-        topics: impl Iterator<Item = &'a Arc<str>> + Clone,
-    ) -> Vec<(Rule, String)> {
-        let exceptions = self.rules.iter().flat_map(|rule| &rule.except);
-        let doubtful = exceptions.filter(|it| it.likely_mistake().is_some());
-        let rules = self.rules.iter().cloned().chain(doubtful.map(|it| Rule::new(&it.to_string())));
-        let unused = rules.filter(|rule| !topics.clone().any(|topic| rule.matches(topic)));
-        let warnings = unused.filter_map(|rule| {
-            let pattern = &rule.pattern;
-            let warning = match topics.clone().any(|topic| pattern.matches(topic)) {
-                true => {
-                    format!("`except` excludes every topic that the pattern {pattern:?} matches")
-                }
-                false if pattern.to_string() == "*" => return None,
-                false => pattern.describe_unmatched(),
-            };
-            Some((warning, rule))
-        });
-        BTreeMap::from_iter(warnings).into_iter().map(|(warning, rule)| (rule, warning)).collect()
     }
 
     /// What other processes need to know of the rules.

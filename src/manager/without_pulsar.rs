@@ -14,7 +14,9 @@ use super::job::Job;
 use super::remote::Remote;
 use super::transfer::{Plain, RegionTransfer};
 use crate::error::Error;
+use crate::pattern::Pattern;
 use crate::region::Region;
+use crate::source::TopicSource;
 
 impl Remote {
     pub(super) fn subscription_store(self, _: Arc<Region>) -> Self {
@@ -53,3 +55,19 @@ pub(super) async fn deselect(_: &Job) {}
 pub(super) fn forget(_: &Job) {}
 
 pub(super) fn count_gap(_blocks: bool) {}
+
+pub(super) async fn copy_namespaces(
+    _: &dyn TopicSource,
+    _: &Remote,
+    _: &[Pattern],
+) -> Result<(), Error> {
+    Ok(())
+}
+
+pub(super) async fn unmatched_subscriptions(
+    _: &dyn TopicSource,
+    _: &[String],
+    _: &[String],
+) -> Vec<String> {
+    Vec::new()
+}

@@ -10,6 +10,7 @@ mod destination;
 mod policies;
 mod remote;
 mod retry_topics;
+mod selection;
 mod target;
 mod transfer;
 
@@ -23,6 +24,8 @@ pub use self::backup::{
 };
 pub(crate) use self::backup::{Records, Run};
 pub(crate) use self::policies::{Ownership, PolicySync, any_topic};
+pub use self::retry_topics::split_applications;
+pub(crate) use self::selection::{copy_namespaces, unmatched_subscriptions};
 pub(crate) use self::target::partition_counts;
 pub use self::target::{PulsarTarget, check_with_refusals};
 pub(crate) use self::transfer::{Handover, HandoverPlan, Pair, Shortfall};

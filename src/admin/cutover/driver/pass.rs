@@ -27,6 +27,7 @@ impl Run<'_> {
         if self.topics.is_empty() {
             found.warnings = unselected::deleted(self, &names).await;
         }
+        found.warnings.extend(unselected::of_selection(self, &names).await);
         let defaults = self.client.check_defaults(self.source).await;
         if defaults.grade != Grade::Ok {
             found.warnings.push(defaults.detail);

@@ -6,10 +6,24 @@ use georepl_replicator::pulsar::policies::{Policies, PolicyFinding, PolicyOutcom
 
 use super::run::Run;
 use crate::error::Error;
+use crate::manager::Remote;
+use crate::manager::pulsar::split_applications;
+use crate::manager::selection::review;
 use crate::source::pulsar::namespaces;
 
 fn is_system(topic: &str) -> bool {
     topic.contains("/__")
+}
+
+/// The exceptions and mappings without an effect, and the retry topics that stay behind.
+pub(super) async fn of_selection(run: &Run<'_>, names: &BTreeSet<String>) -> Vec<String> {
+    let (selected, Remote { names, carry, .. }) =
+        (Vec::from_iter(names.iter().cloned()), run.remote);
+    // A subscription glob that matches nothing is a blocker.
+    let findings = review(run.admin.source(), &run.admin.patterns, names, &[], &selected).await;
+    let split =
+        split_applications(run.source, names, Some(run.remote), &carry.subscriptions, &selected);
+    findings.into_iter().map(|finding| finding.detail).chain(split.await).collect()
 }
 
 /// The copies of topics that the source may have deleted. `names` are the partitions that it has.
