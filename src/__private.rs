@@ -117,6 +117,12 @@ pub fn finding_of_cursor(cursor: &CursorStatus) -> Option<Finding> {
     cursor.finding.clone().or_else(|| cursor.reason.as_deref().or(retrying).map(of_text))
 }
 
+pub fn add_warnings(status: &mut Status, findings: Vec<Finding>) {
+    status.healthy &= findings.is_empty();
+    status.warnings.extend(findings.iter().map(|finding| finding.detail.clone()));
+    status.findings.extend(findings);
+}
+
 pub fn warnings_of_status(status: &Status) -> Vec<Finding> {
     match status.findings.is_empty() {
         true => status.warnings.iter().map(|it| Finding::new("warning", it)).collect(),

@@ -1,5 +1,6 @@
 //! The values of `--match`, `--except` and `--map`.
 
+use georepl::__private::may_match_nothing;
 use georepl::Error;
 use georepl::manager::{NameMap, Pattern};
 use serde::{Deserialize, Serialize};
@@ -10,6 +11,18 @@ use serde::{Deserialize, Serialize};
 pub(crate) struct Globs {
     pub(crate) matching: Vec<String>,
     pub(crate) except: Vec<String>,
+    /// If the topics are those of a configuration's rules. Each rule has its own exceptions, so
+    /// `matching` and `except` alone may select more.
+    pub(crate) planned: Vec<Planned>,
+}
+
+/// What a configuration selects for one remote.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Planned {
+    pub(crate) rules: Vec<Globs>,
+    pub(crate) map: Renames,
+    /// Globs for subscription names.
+    pub(crate) subscriptions: Vec<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -20,6 +33,9 @@ enum Encoded {
     WithExceptions {
         r#match: Vec<String>,
         except: Vec<String>,
+        /// An older owner ignores it.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        planned: Vec<Planned>,
     },
 }
 
@@ -29,23 +45,41 @@ impl Globs {
         if matching.is_empty() && !except.is_empty() {
             matching.push("*".into());
         }
-        Self { matching, except }
+        Self { matching, except, planned: Vec::new() }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
         self.matching.is_empty()
     }
 
+    /// Whether `--match` and `--except` can select the same topics.
+    pub(crate) fn is_exact(&self) -> bool {
+        self.rules().flat_map(|rule| &rule.except).all(|glob| self.except.contains(glob))
+    }
+
     /// With these topics as further globs.
     pub(crate) fn and(&self, topics: &[String]) -> Self {
-        Self { matching: [topics, &self.matching].concat(), except: self.except.clone() }
+        Self { matching: [topics, &self.matching].concat(), ..self.clone() }
     }
 
     pub(crate) fn parse(&self) -> Result<Vec<Pattern>, Error> {
+        if self.planned.is_empty() {
+            return self.parse_with(&[]);
+        }
+        let by_rule: Result<Vec<_>, _> =
+            self.rules().map(|rule| rule.parse_with(&self.except)).collect();
+        Ok(by_rule?.into_iter().flatten().map(may_match_nothing).collect())
+    }
+
+    fn rules(&self) -> impl Iterator<Item = &Self> {
+        self.planned.iter().flat_map(|planned| &planned.rules)
+    }
+
+    fn parse_with(&self, more_exceptions: &[String]) -> Result<Vec<Pattern>, Error> {
         let mut patterns = Vec::new();
         for glob in &self.matching {
             let mut pattern = Pattern::new(glob)?;
-            for exception in &self.except {
+            for exception in self.except.iter().chain(more_exceptions) {
                 pattern = pattern.without(Pattern::new(exception)?);
             }
             patterns.push(pattern);
@@ -57,18 +91,20 @@ impl Globs {
 impl From<Encoded> for Globs {
     fn from(encoded: Encoded) -> Self {
         match encoded {
-            Encoded::Plain(matching) => Self { matching, except: Vec::new() },
-            Encoded::WithExceptions { r#match, except } => Self { matching: r#match, except },
+            Encoded::Plain(matching) => Self { matching, ..Self::default() },
+            Encoded::WithExceptions { r#match, except, planned } => {
+                Self { matching: r#match, except, planned }
+            }
         }
     }
 }
 
 impl From<Globs> for Encoded {
-    fn from(Globs { matching, except }: Globs) -> Self {
-        if except.is_empty() {
+    fn from(Globs { matching, except, planned }: Globs) -> Self {
+        if except.is_empty() && planned.is_empty() {
             Self::Plain(matching)
         } else {
-            Self::WithExceptions { r#match: matching, except }
+            Self::WithExceptions { r#match: matching, except, planned }
         }
     }
 }

@@ -18,7 +18,7 @@ mod secret;
 pub(crate) use self::address::normalized;
 pub(crate) use self::cluster::Cluster;
 pub(crate) use self::directory::{directory, is_unused};
-pub(crate) use self::globs::{Globs, Renames};
+pub(crate) use self::globs::{Globs, Planned, Renames};
 pub(crate) use self::location::{Location, daemon_directory, own_directory, user};
 pub(crate) use self::pattern::full_pattern;
 pub(crate) use self::peer::Peer;

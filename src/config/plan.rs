@@ -8,7 +8,7 @@ use georepl::Error;
 use georepl::manager::{self, Options, Pattern, Rate, Start};
 use georepl::replicator::Poison;
 
-use super::{Globs, Location, Remote, Renames};
+use super::{Globs, Location, Planned, Remote, Renames};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Plan {
@@ -151,6 +151,15 @@ impl Plan {
     pub(crate) fn patterns(&self) -> Result<Vec<Pattern>, Error> {
         let by_rule: Result<Vec<_>, _> = self.rules.iter().map(|rule| rule.globs.parse()).collect();
         Ok(by_rule?.concat())
+    }
+
+    /// What a command needs to select the same topics.
+    pub(crate) fn selection(&self) -> Planned {
+        Planned {
+            rules: self.rules.iter().map(|rule| rule.globs.clone()).collect(),
+            map: self.map.clone(),
+            subscriptions: self.carry.subscriptions.clone(),
+        }
     }
 
     /// Gives the remote's client what the plan carries, and the plan's limits.

@@ -76,12 +76,11 @@ async fn execute(
 ) -> Result<Value, Failure> {
     let progress = ProgressSender::default();
     let sender = progress.clone();
-    let (patterns, command) = match command {
+    let (globs, command) = match command {
         Command::Matching { patterns, command } => (patterns, *command),
         command => (Globs::default(), command),
     };
-    let patterns = patterns.parse()?;
-    let admin = &owner.admin.clone().matching(patterns).on_progress(move |done, total| {
+    let admin = &owner.admin.clone().matching(globs.parse()?).on_progress(move |done, total| {
         sender.send_replace(json!({ "looked_at": done, "of": total }));
     });
     source::admit(admin, &command)?;
@@ -157,14 +156,18 @@ async fn execute(
         }
         Command::CheckSource { to, policies, map, topics, patterns } => {
             let topics = replicate::named_or_matching(admin, topics, &patterns).await?;
-            let (names, patterns, carry) = (map.parse()?, patterns.parse()?, policies.carry(&[]));
+            let subscriptions =
+                Vec::from_iter(patterns.planned.iter().flat_map(|plan| plan.subscriptions.clone()));
+            let (names, patterns, carry) =
+                (map.parse()?, patterns.parse()?, policies.carry(&subscriptions));
             let admin = &admin.clone().matching(patterns.clone());
             let check =
                 Box::pin(source::check(admin, to.as_ref(), (&names, &carry), &topics, &patterns));
             cancellable(inbox, outbox, &progress, check).await?
         }
         Command::Status { topics } => {
-            cancellable(inbox, outbox, &progress, admin.status(&topics)).await?
+            cancellable(inbox, outbox, &progress, source::status(admin, &topics, &globs.planned))
+                .await?
         }
         Command::Why { topics } => {
             cancellable(inbox, outbox, &progress, admin.why(&topics)).await?

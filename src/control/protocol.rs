@@ -35,7 +35,12 @@ impl Request {
     pub(crate) fn new(command: Command) -> Self {
         let georepl = match &command {
             Command::Resend { .. } | Command::Watermarks { .. } => VERSION,
-            _ if command.globs().is_some_and(|it| !it.except.is_empty()) => VERSION,
+            _ if command
+                .globs()
+                .is_some_and(|it| !(it.except.is_empty() && it.planned.is_empty())) =>
+            {
+                VERSION
+            }
             Command::Matching { command, .. } => Self::new((**command).clone()).georepl.max(5),
             Command::StorePolicies(_)
             | Command::Reload { .. }

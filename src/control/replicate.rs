@@ -220,7 +220,10 @@ pub(super) async fn named_or_matching(
     }
     let mut selection = Selection::new(admin.manager(), patterns)?;
     let topics = selection.next().await?;
-    let unmatched = selection.unmatched(&topics).next().map(Pattern::describe_unmatched);
+    // A rule may wait for its first topic.
+    let must_match = topics.is_empty() || patterns.planned.is_empty();
+    let unmatched =
+        selection.unmatched(&topics).next().filter(|_| must_match).map(Pattern::describe_unmatched);
     unmatched.map_or(Ok(topics), |why| Err(Failure::failed(why)))
 }
 

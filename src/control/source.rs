@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use georepl::__private::{
-    Carry, check_with_refusals, merge_shared, review_selection, root, split_applications,
-    with_carry,
+    Carry, Finding, add_warnings, check_with_refusals, merge_shared, review_selection, root,
+    split_applications, with_carry,
 };
 use georepl::Error;
-use georepl::admin::{Admin, PolicyFinding, PolicyOutcome};
+use georepl::admin::{Admin, PolicyFinding, PolicyOutcome, Status};
 use georepl::manager::{NameMap, Pattern};
 use georepl::replicator::pulsar::__private::{
     Lockout, check_copied_retention, keeps_subscribed, lockouts,
@@ -18,7 +18,7 @@ use georepl::replicator::pulsar::{Grade, PulsarRemote, PulsarSource};
 
 use super::protocol::{CheckRow, Command};
 use super::pulsar;
-use crate::config::Pulsar;
+use crate::config::{Globs, Planned, Pulsar};
 
 const BLOCKS: &str = "; until then, cutover answers NO-GO";
 
@@ -41,6 +41,30 @@ pub(super) fn admit(admin: &Admin, command: &Command) -> Result<(), Error> {
         | Command::Topics => Ok(()),
         _ => admin.require_region(),
     }
+}
+
+/// With the `planned` selections of a configuration, it is also unhealthy for what keeps the daemon from
+/// replicating a selected topic or subscription.
+pub(super) async fn status(
+    admin: &Admin,
+    topics: &[String],
+    planned: &[Planned],
+) -> Result<Status, Error> {
+    let mut status = admin.status(topics).await?;
+    for Planned { rules, map, subscriptions } in planned {
+        let by_rule: Result<Vec<_>, _> = rules.iter().map(Globs::parse).collect();
+        let (patterns, names) = (by_rule?.concat(), map.parse()?);
+        let listed = status.topics.iter().map(|topic| topic.topic.clone());
+        let selected = Vec::from_iter(
+            listed.filter(|topic| patterns.iter().any(|pattern| pattern.matches(topic))),
+        );
+        let mut findings =
+            review_selection(admin.manager(), &[], &NameMap::default(), subscriptions, &selected)
+                .await;
+        findings.extend(names.check_all(&selected).err().map(|error| Finding::new("map", error)));
+        add_warnings(&mut status, findings);
+    }
+    Ok(status)
 }
 
 /// Checks the source's topics, and the Pulsar remote if there is one. Each topic's findings are adjacent.

@@ -35,8 +35,6 @@ pub struct Failover {
     pub remote: Remote,
     /// For the source's names. Without any, it selects each namespace that the source has replicated to.
     pub patterns: Vec<Pattern>,
-    /// They are a daemon's rules, which may wait for their first topic.
-    pub may_match_nothing: bool,
     pub mode: Mode,
 }
 
@@ -130,7 +128,7 @@ impl Failover {
                 "in {to}, {}, and repeat any --map of the replication",
                 pattern.describe_unmatched()
             );
-            if selected.is_empty() || !self.may_match_nothing {
+            if selected.is_empty() || !pattern.may_match_nothing {
                 return Err(Error::new(ErrorKind::NotFound, unmatched));
             }
             warnings.push(unmatched);

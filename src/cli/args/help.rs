@@ -44,7 +44,7 @@ fn with_config(command: Command) -> Command {
     {
         return command.mut_subcommands(with_config);
     }
-    let help = "A daemon's configuration file, which supplies the region and the names of remotes [env: GEOREPL_CONFIG]";
+    let help = "A daemon's configuration file, which supplies the region, the remotes and the topics [env: GEOREPL_CONFIG]";
     let config =
         Arg::new("config").long("config").value_name("FILE").value_hint(ValueHint::FilePath);
     command.arg(config.value_parser(clap::value_parser!(std::path::PathBuf)).help(help))

@@ -82,8 +82,9 @@ a directory only while no process owns it; georepl status shows the owner. RUST_
 logging.
 
 With --config FILE or GEOREPL_CONFIG, the region is that of a daemon's configuration, and --to takes
-the name of one of its remotes. GEOREPL_REGION also sets the region. A command that selects no topics
-takes the patterns in GEOREPL_MATCH and GEOREPL_EXCEPT, one per line.
+the name of one of its remotes. check, status, verify, cutover, failover and remote remove then default
+to the rules' topics, and to the remote if there is only one. GEOREPL_REGION also sets the region. A
+command that selects no topics takes the patterns in GEOREPL_MATCH and GEOREPL_EXCEPT, one per line.
 
 Examples:
   seq 1000 | georepl publish --region data/west orders

@@ -1,4 +1,4 @@
-//! Fills in the region and a remote's address from a configuration file or the environment.
+//! Fills in the region, the remote and the topics from a configuration file or the environment.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
@@ -8,8 +8,11 @@ use clap::Command;
 use georepl::manager::Rename;
 use georepl::{Error, Region};
 
-use crate::config::file::Config;
+use super::selection::{self, Given};
+use crate::config::file::{Damage, Salvaged};
+use crate::config::plan::Plan;
 use crate::config::{Location, Remote};
+use crate::control::say;
 
 /// The flag with which a command takes its region.
 pub(super) fn source_flag(command: &Command) -> Option<&'static str> {
@@ -37,6 +40,20 @@ impl Flags {
 
     fn has(&self, flag: &str) -> bool {
         self.find(flag).is_some()
+    }
+
+    /// The value of `--to` with its indexes, unless that is an address.
+    fn remote_name(&self) -> Option<(std::ops::Range<usize>, String)> {
+        let (at, value) = self.find("--to")?;
+        let is_name =
+            |text: &String| !text.is_empty() && !text.contains('/') && !text.starts_with('.');
+        Some((at, value.into_string().ok().filter(is_name)?))
+    }
+
+    fn set(&mut self, flag: &str) {
+        if !self.has(flag) {
+            self.0.insert(0, flag.into());
+        }
     }
 
     fn add(&mut self, flag: &str, value: impl AsRef<OsStr>) {
@@ -97,16 +114,25 @@ fn fill(command: &Command, flags: &mut Flags) -> Result<(), Error> {
                 .as_ref()
                 .is_some_and(|it| matches!(Remote::read(it.1.clone()), Ok(Remote::Pulsar(_)))));
     let region = variable("GEOREPL_REGION").filter(|_| given.is_none());
-    let is_name = |it: &str| !it.is_empty() && !it.contains('/') && !it.starts_with('.');
     let address = to.as_ref().and_then(|it| Remote::read(it.1.clone()).ok());
-    let name = to.and_then(|(at, it)| Some((at, it.into_string().ok().filter(|it| is_name(it))?)));
+    let mut name = to.as_ref().and_then(|_| flags.remote_name());
     let is_needed = given.is_some() || name.is_some() || !(is_complete || region.is_some());
-    // The daemon must learn of a failed reload, for its log and its metric.
-    let read = if command.get_name() == "reload" { Config::read_region } else { Config::read };
-    let file = path
-        .filter(|_| is_needed)
-        .map(|path| read(&path).map(|config| File { path, config }))
-        .transpose()?;
+    let file =
+        path.filter(|_| is_needed).map(|path| File::read(path, command.get_name())).transpose()?;
+    // The rules are those of the file's own source.
+    let own_file = file.as_ref().filter(|file| match flags.find(source) {
+        Some((_, given)) => file.has_source(given),
+        None => !is_complete && region.is_none(),
+    });
+    if let (Some(file), None, "check" | "verify" | "cutover") = (own_file, &to, command.get_name())
+        && let Some((only, plan)) = file.only_plan()?
+        && !(command.get_name() == "check" && matches!(plan.to, Remote::Region(_)))
+    {
+        flags.add("--to", only);
+        name = flags.remote_name();
+    }
+    let mut remote =
+        address.as_ref().filter(|_| name.is_none()).and_then(|to| Some(to.name()?.to_owned()));
     if let (Some(file), Some(Remote::Region(Location::Directory(path))), None) =
         (&file, &address, &name)
         && command.get_name() == "replicate"
@@ -120,21 +146,19 @@ fn fill(command: &Command, flags: &mut Flags) -> Result<(), Error> {
         if let Some(address) = file.remote(&name, is_new)? {
             flags.0.drain(at);
             flags.add("--to", address);
-            let table = &file.config.remotes[&name];
+            let table = &file.salvaged.config.remotes[&name];
             for rename in &table.map.0 {
                 let key = format!("remote.{name}.map");
-                rename.parse::<Rename>().map_err(|why| file.config.error(&key, why))?;
+                rename.parse::<Rename>().map_err(|why| file.salvaged.config.error(&key, why))?;
                 let is_given = |it: &OsString| *it == **rename || *it == *format!("--map={rename}");
                 if !flags.0.iter().any(is_given) {
                     flags.add("--map", rename);
                 }
             }
-            if table.create_topics
-                && command.get_name() == "replicate"
-                && !flags.has("--create-topics")
-            {
-                flags.0.insert(0, "--create-topics".into());
+            if table.create_topics && command.get_name() == "replicate" {
+                flags.set("--create-topics");
             }
+            remote = Some(name);
         }
     }
     if let (Some(file), Some((_, name)), "resend") =
@@ -144,17 +168,17 @@ fn fill(command: &Command, flags: &mut Flags) -> Result<(), Error> {
     {
         flags.add("--to", address);
     }
-    match (region, file) {
+    match (region, &file) {
         _ if is_complete => {}
         (Some(region), _) => flags.add(source, region),
         (None, Some(file)) => {
-            flags.add(source, file.locate("region", &file.config.region.0)?);
-            if let Some(bookies) = &file.config.from_bookies
+            flags.add(source, file.locate("region", &file.salvaged.config.region.0)?);
+            if let Some(bookies) = &file.salvaged.config.from_bookies
                 && command.get_arguments().any(|it| it.get_id() == "from_bookies")
                 && !flags.has("--from-bookies")
             {
                 flags.add("--from-bookies", bookies.0.0.to_string());
-                let rate = file.config.bookie_bytes_per_second;
+                let rate = file.salvaged.config.bookie_bytes_per_second;
                 if let Some(rate) = rate.filter(|_| !flags.has("--bookie-byte-rate")) {
                     flags.add("--bookie-byte-rate", rate.bytes().to_string());
                 }
@@ -162,22 +186,101 @@ fn fill(command: &Command, flags: &mut Flags) -> Result<(), Error> {
         }
         (None, None) => {}
     }
-    let selection = super::selection::from_environment(command, &flags.0);
+    let selection = selection::from_environment(command, &Given::parse(command, &flags.0));
     flags.0.splice(..0, selection);
-    Ok(())
+    own_file.map_or(Ok(()), |file| file.supply_plan(command, remote, flags))
 }
 
 struct File {
     path: PathBuf,
-    config: Config,
+    salvaged: Salvaged,
 }
 
 impl File {
+    fn read(path: PathBuf, command: &str) -> Result<Self, Error> {
+        let salvaged = Salvaged::read(&path)?;
+        match (&salvaged.error, command) {
+            // It does not need the daemon, and a mistyped key would change what it sends.
+            (Some(error), "replicate") => return Err(error.clone()),
+            // The daemon must learn of a failed reload, for its log and its metric.
+            (None, _) | (_, "reload") => {}
+            (Some(error), _) => say(format_args!("warning: {error}")),
+        }
+        Ok(Self { path, salvaged })
+    }
+
+    fn has_source(&self, address: OsString) -> bool {
+        match (Location::read(address), &self.salvaged.config.region.0) {
+            (Ok(Location::Pulsar(given)), Location::Pulsar(own)) => given.name() == own.name(),
+            (Ok(given), own) => given == *own,
+            (Err(_), _) => false,
+        }
+    }
+
+    /// `None` unless the file has exactly one remote.
+    fn only_plan(&self) -> Result<Option<(&str, Plan)>, Error> {
+        self.salvaged.refuse(Damage::Tables, "name the remote")?;
+        let mut plans = self.salvaged.config.plans();
+        Ok(plans.next().filter(|_| plans.next().is_none()))
+    }
+
+    /// Adds the rules' topics, and what the `remote` of the command carries.
+    fn supply_plan(
+        &self,
+        command: &Command,
+        mut remote: Option<String>,
+        flags: &mut Flags,
+    ) -> Result<(), Error> {
+        let (config, given) = (&self.salvaged.config, Given::parse(command, &flags.0));
+        let is_pulsar = matches!(config.region.0, Location::Pulsar(_));
+        let (is_for_all, intolerable) = match command.get_name() {
+            // A region's report has all its topics.
+            "status" | "why" if is_pulsar => (true, Damage::Tables),
+            "check" | "verify" => (!flags.has("--to"), Damage::Tables),
+            "cutover" => (false, Damage::Exceptions),
+            "remove" => {
+                remote = given.values("remote").pop();
+                if remote.is_none()
+                    && let Some((only, _)) = self.only_plan()?
+                {
+                    flags.0.insert(0, only.into());
+                    remote = Some(only.into());
+                }
+                (false, Damage::Exceptions)
+            }
+            _ => return Ok(()),
+        };
+        if !given.has_selection() {
+            self.salvaged.refuse(intolerable, "select the topics with --match")?;
+        }
+        let plans =
+            config.plans().filter(|(name, _)| is_for_all || remote.as_deref() == Some(name));
+        let plans = Vec::from_iter(plans.map(|(_, plan)| plan));
+        if let ([plan], false, "check" | "cutover") = (&plans[..], is_for_all, command.get_name())
+            && is_pulsar
+            && plan.carry.policies
+        {
+            flags.set("--policies");
+            if plan.carry.permissions {
+                flags.set("--permissions");
+            }
+            plan.carry
+                .shared_namespaces
+                .iter()
+                .for_each(|name| flags.add("--shared-namespace", name));
+        }
+        flags.0.splice(
+            ..0,
+            selection::from_rules(&Vec::from_iter(plans.iter().map(Plan::selection)), &given),
+        );
+        Ok(())
+    }
+
     /// A region with a remote's name would move that remote's cursors.
     fn refuse_namesake(&self, directory: &Path) -> Result<(), Error> {
         let name =
             Region::name_in(directory).or_else(|| Some(directory.file_name()?.to_str()?.into()));
-        match name.and_then(|it| self.config.remotes.get_key_value(&it)) {
+        match name.and_then(|it| self.salvaged.config.remotes.get_key_value(&it)) {
             Some((name, table))
                 if !matches!(table.url.0, Remote::Region(Location::Directory(_))) =>
             {
@@ -193,8 +296,9 @@ impl File {
     /// The address of a remote. `None` if the name is that of a directory.
     fn remote(&self, name: &str, is_new: bool) -> Result<Option<PathBuf>, Error> {
         let (file, exists) = (self.path.display(), Path::new(name).exists());
-        let Some(table) = self.config.remotes.get(name) else {
-            let known = Vec::from_iter(self.config.remotes.keys().map(String::as_str)).join(", ");
+        let Some(table) = self.salvaged.config.remotes.get(name) else {
+            let known =
+                Vec::from_iter(self.salvaged.config.remotes.keys().map(String::as_str)).join(", ");
             // The address parser explains a host without its scheme, and repeats no secret.
             return match is_new && !exists && Region::check_name(name).is_ok() {
                 true => Err(Error::invalid(format!(
@@ -206,6 +310,7 @@ impl File {
         let key = format!("remote.{name}.url");
         if let Some(other) = table.url.0.name().filter(|it| *it != name) {
             return Err(self
+                .salvaged
                 .config
                 .error(&key, format!("the address names the cluster {other}, not {name}")));
         }
@@ -224,7 +329,7 @@ impl File {
         if matches!(table.url.0, Remote::Region(Location::Directory(_)))
             && !Region::name_in(&address).map_or_else(|| address.ends_with(name), |it| it == name)
         {
-            return Err(self.config.error(
+            return Err(self.salvaged.config.error(
                 &key,
                 format!("the directory has no region {name}; start the daemon, which creates it"),
             ));
@@ -241,7 +346,7 @@ impl File {
 
     /// It does not fail, because a running daemon asks its remotes without it.
     fn address_to_ask(&self, name: &str) -> Option<PathBuf> {
-        let remote = &self.config.remotes.get(name)?.url.0;
+        let remote = &self.salvaged.config.remotes.get(name)?.url.0;
         Some(match remote {
             Remote::Region(location) if let Ok(path) = self.locate(name, location) => path,
             _ => remote.address_as(name).into(),
@@ -260,7 +365,7 @@ impl File {
         match found {
             [Some(here), other] if other.as_ref().is_none_or(|it| *it == here) => Ok(here),
             [None, Some(beside)] => Ok(beside),
-            _ => Err(self.config.error(
+            _ => Err(self.salvaged.config.error(
                 key,
                 "the path is relative, and leads to no single region from here or from the file's \
                  directory; make it absolute, or start the daemon and run this in its working directory",

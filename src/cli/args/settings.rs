@@ -7,6 +7,7 @@ use clap::Args;
 use georepl::manager::{self, Pattern};
 
 use super::common::MapArg;
+use crate::config::Planned;
 use crate::config::file::{ByteRate, FromText};
 use crate::config::plan::shared_namespace;
 use crate::control::protocol::{Globs, InitialPosition, Move, PolicyFlags, ReplicateSettings};
@@ -162,11 +163,14 @@ pub(crate) struct ExceptArg {
     /// Leave out the topics that match a glob. May be repeated
     #[arg(long, value_name = "GLOB", value_parser = glob, conflicts_with = "topics")]
     except: Vec<String>,
+    /// [`expand`](super::expand) adds one for each remote whose rules select the topics.
+    #[arg(long, hide = true, value_parser = |text: &str| serde_json::from_str::<Planned>(text))]
+    planned: Vec<Planned>,
 }
 
 impl ExceptArg {
     pub(crate) fn from(self, matching: Vec<String>) -> Globs {
-        Globs::new(matching, self.except)
+        Globs { planned: self.planned, ..Globs::new(matching, self.except) }
     }
 }
 

@@ -1,5 +1,6 @@
 //! Decides how much of a report is printed, and prints its findings.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 use georepl::__private::{Finding, Scope, Selection, Step, counted, group, split};
@@ -37,9 +38,16 @@ impl View {
         globs: &Globs,
         topics: impl Iterator<Item = &'a String>,
     ) -> Self {
-        let Globs { matching, except } = globs.clone();
-        let topics = topics.map(|topic| (topic.clone(), None)).collect();
-        self.scope.selection = Some(Selection { named: named.to_vec(), matching, except, topics });
+        let topics = BTreeMap::from_iter(topics.map(|topic| (topic.clone(), None)));
+        let Globs { matching, except, .. } = globs.clone();
+        self.scope.selection = Some(match globs.is_exact() {
+            true => Selection { named: named.to_vec(), matching, except, topics },
+            false => Selection {
+                named: topics.keys().cloned().collect(),
+                topics,
+                ..Selection::default()
+            },
+        });
         self
     }
 

@@ -26,11 +26,18 @@ struct Key {
     spans: [Range<usize>; 2],
 }
 
+/// Why a file does not parse.
+pub(super) struct Unparsed {
+    /// From 1.
+    pub(super) line: Option<usize>,
+    pub(super) error: Error,
+}
+
 impl Document {
     pub(super) fn parse<T: DeserializeOwned>(
         path: &Path,
         bytes: &[u8],
-    ) -> Result<(T, Self), Error> {
+    ) -> Result<(T, Self), Unparsed> {
         let mut document = Self { name: path.display().to_string(), keys: Vec::new() };
         if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") || bytes.contains(&0) {
             return Err(document.at(None, None, "the file is UTF-16 or binary; save it as UTF-8"));
@@ -65,7 +72,7 @@ impl Document {
     pub(crate) fn error(&self, key: &str, message: impl Display) -> Error {
         let parents = key.rmatch_indices(['.', '[']).map(|(at, _)| &key[..at]);
         let found = [key].into_iter().chain(parents).find_map(|path| self.find(path));
-        self.at(found.map(|key| key.line), Some(key), message)
+        self.at(found.map(|key| key.line), Some(key), message).error
     }
 
     fn find(&self, path: &str) -> Option<&Key> {
@@ -78,10 +85,10 @@ impl Document {
         self.keys.iter().rfind(|key| !span.is_empty() && key.spans.iter().any(covers))
     }
 
-    fn at(&self, line: Option<usize>, key: Option<&str>, message: impl Display) -> Error {
-        let line = line.map(|line| format!(", line {line}")).unwrap_or_default();
+    fn at(&self, line: Option<usize>, key: Option<&str>, message: impl Display) -> Unparsed {
+        let place = line.map(|line| format!(", line {line}")).unwrap_or_default();
         let key = key.map(|key| format!("{key}: ")).unwrap_or_default();
-        Error::invalid(format!("{}{line}: {key}{message}", self.name))
+        Unparsed { line, error: Error::invalid(format!("{}{place}: {key}{message}", self.name)) }
     }
 
     fn index(&mut self, prefix: &str, table: &DeTable<'_>, line_of: &dyn Fn(usize) -> usize) {

@@ -2,6 +2,7 @@
 
 mod document;
 mod plans;
+mod salvage;
 mod values;
 
 use std::collections::BTreeMap;
@@ -15,6 +16,7 @@ use georepl::manager::{Shard, Start};
 use serde::Deserialize;
 
 use self::document::Document;
+pub(crate) use self::salvage::{Damage, Salvaged};
 pub(crate) use self::values::{ByteRate, FromText, Limit, List, Size, Text};
 use super::{BookieAddress, Location, Reading, Reference, Remote};
 
@@ -179,21 +181,8 @@ impl Config {
         Self::parse(path, &std::fs::read(path).map_err(unreadable)?)
     }
 
-    /// As [`read`](Self::read), but an invalid file yields its line with the region if that is valid.
-    pub(crate) fn read_region(path: &Path) -> Result<Self, Error> {
-        Self::read(path).or_else(|error| {
-            let mut text = std::fs::read(path).unwrap_or_default();
-            // These are all that UTF-16 adds to ASCII.
-            text.retain(|it| ![0, 0xfe, 0xff].contains(it));
-            let mut lines = text
-                .split_inclusive(|it| *it == b'\n')
-                .take_while(|it| !it.trim_ascii().starts_with(b"["));
-            lines.find_map(|line| Self::parse(path, line).ok()).ok_or(error)
-        })
-    }
-
     pub(crate) fn parse(path: &Path, bytes: &[u8]) -> Result<Self, Error> {
-        let (config, document) = Document::parse(path, bytes)?;
+        let (config, document) = Document::parse(path, bytes).map_err(|unparsed| unparsed.error)?;
         let config = Self { document, ..config };
         let reading = Reading {
             bookies: config.from_bookies.clone().map(|it| it.0),

@@ -1,48 +1,59 @@
 //! Takes the source's name, the remote and the topics from the flags, or else from a daemon's configuration.
 
 use georepl::__private::Failover;
-use georepl::manager::{Manager, Pattern, PulsarTarget};
+use georepl::manager::{Manager, PulsarTarget};
 use georepl::{Admin, Error};
 
 use crate::cli::args::{FailoverArgs, consent};
-use crate::config::file::Config;
-use crate::config::{Location, Pulsar, Remote, full_pattern};
-use crate::control::protocol::{Globs, Renames, Run};
+use crate::config::file::{Config, Damage, Salvaged};
+use crate::config::{Location, Pulsar, Remote};
+use crate::control::protocol::{Renames, Run};
+use crate::control::say;
 
 pub(super) fn of(args: FailoverArgs) -> Result<Failover, Error> {
-    let config = args.config.as_deref().map(Config::read).transpose()?;
-    let to = remote(args.remote.as_deref(), config.as_ref())?;
+    let file = args.config.as_deref().map(Salvaged::read).transpose()?;
+    if let Some(error) = file.as_ref().and_then(|file| file.error.as_ref()) {
+        say(format_args!("warning: {error}"));
+    }
+    if let (Some(file), None) = (&file, &args.remote) {
+        file.refuse(Damage::Tables, "name the remote")?;
+    }
+    let config = file.as_ref().map(|file| &file.config);
+    let to = remote(args.remote.as_deref(), config)?;
     let name = to.name().filter(|_| to.has_admin()).ok_or_else(|| {
         Error::invalid("failover needs admin=URL and #NAME in the remote's address")
     })?;
 
+    let plan = config.and_then(|config| config.plan(name));
+
     let mut renames = Renames::from(args.map);
-    renames.0.extend(
-        config.iter().filter_map(|it| it.remotes.get(name)).flat_map(|it| it.map.0.clone()),
-    );
+    renames.0.extend(plan.iter().flat_map(|plan| plan.map.0.clone()));
     renames.0.sort();
     renames.0.dedup();
-
-    let plan = config.as_ref().and_then(|config| config.plan(name));
     let shared = plan
-        .into_iter()
-        .flat_map(|plan| plan.carry.shared_namespaces)
+        .iter()
+        .flat_map(|plan| plan.carry.shared_namespaces.clone())
         .chain(args.shared.namespaces);
 
     // `--except` alone narrows the rules.
-    let globs = args.matching.globs().and(&args.topics);
-    let rules = config.as_ref().filter(|_| globs.matching.iter().all(|it| it == "*"));
+    let mut globs = args.matching.globs().and(&args.topics);
+    if let Some(file) = file.as_ref().filter(|_| globs.matching.iter().all(|glob| glob == "*")) {
+        file.refuse(Damage::Exceptions, "select the topics with --match")?;
+        let unruled =
+            || Error::invalid(format!("no rule sends topics to {name}; select them with --match"));
+        globs.planned.push(
+            plan.as_ref().filter(|plan| !plan.rules.is_empty()).ok_or_else(unruled)?.selection(),
+        );
+    }
     Ok(Failover {
-        from: source_name(args.source.as_deref(), config.as_ref())?,
+        from: source_name(args.source.as_deref(), config)?,
         is_name_typed: args.source.as_deref().is_some_and(is_name),
         listing: Admin::new(Manager::for_pulsar(to.source()?)),
         remote: PulsarTarget::new(to.remote(None)?)
             .map(renames.parse()?)
             .named(name)
             .shared_namespaces(shared),
-        patterns: rules
-            .map_or_else(|| globs.parse(), |it| patterns_of_rules(it, name, &globs.except))?,
-        may_match_nothing: rules.is_some(),
+        patterns: globs.parse()?,
         mode: if args.dry_run { Run::Dry } else { Run::Real }.mode(consent(args.yes)),
     })
 }
@@ -88,25 +99,5 @@ fn remote(given: Option<&str>, config: Option<&Config>) -> Result<Pulsar, Error>
                 "give --to an address, or one of the configuration's Pulsar remotes: [{names}]"
             )))
         }
-    }
-}
-
-fn patterns_of_rules(
-    config: &Config,
-    remote: &str,
-    except: &[String],
-) -> Result<Vec<Pattern>, Error> {
-    let full = |globs: &[String]| Vec::from_iter(globs.iter().map(|it| full_pattern(it)));
-    let mut patterns = Vec::new();
-    for rule in config.rules.iter().filter(|it| it.to.0.iter().any(|it| it == remote)) {
-        patterns.extend(
-            Globs::new(full(&rule.patterns.0), [&full(&rule.except.0), except].concat()).parse()?,
-        );
-    }
-    match patterns.is_empty() {
-        true => Err(Error::invalid(format!(
-            "no rule sends topics to {remote}; select them with --match"
-        ))),
-        false => Ok(patterns),
     }
 }
