@@ -15,6 +15,8 @@ pub(crate) mod policies;
 #[cfg(feature = "pulsar")]
 mod pulsar;
 mod quarantine;
+#[allow(missing_docs, reason = "only `__private` exports it")]
+pub(crate) mod recall;
 mod remotes;
 mod requests;
 mod resend;

@@ -10,15 +10,24 @@ use super::failure::Failure;
 use super::framing::{Frame, Inbox, Outbox, parse};
 use super::protocol::{CutoverRequest, Declaration, Run};
 use super::pulsar;
+use super::recall::Stated;
 use super::request::{PROGRESS_INTERVAL, ProgressSender, report, until_cancelled};
+use crate::config::Remote;
 
 pub(super) async fn serve(
     admin: &Admin,
-    request: CutoverRequest,
+    mut request: CutoverRequest,
     inbox: &mut Inbox,
     outbox: &mut Outbox,
     progress: &ProgressSender,
 ) -> Result<Value, Failure> {
+    let (to, topics) = (Remote::Pulsar(request.to.clone()), &request.topics);
+    let stated = Stated { map: request.map, carry: Some(request.policies.carry(&[])) };
+    let Stated { map, carry } = stated.completed(admin, &to, topics, inbox, outbox).await?;
+    request.map = map;
+    // The cut-over takes the other options from each topic's own anchor.
+    request.policies.shared_namespaces =
+        carry.into_iter().flat_map(|carry| carry.shared_namespaces).collect();
     let (declare, stopped) = watch::channel(false);
     let cutover = Box::pin(cut_over(admin, request, stopped, progress));
     until_cancelled(listen(inbox, declare), outbox, progress, cutover).await

@@ -22,12 +22,13 @@ use super::owner::Owner;
 use super::protocol::{
     Changed, Command, Globs, Move, OwnerInfo, Purpose, Run, Settle, Settled, StatsOrError, position,
 };
+use super::recall::Stated;
 use super::request::{self, Accepted, ProgressSender, cancellable, report, with_progress};
 use super::{
     autorecovery, consume, copies, cutover, peer, publish, pulsar, replicate, retention, session,
     source, verify, watermarks,
 };
-use crate::config::Location;
+use crate::config::{Location, Remote};
 
 /// How long a shutdown waits for `consume` to take its output.
 const READER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -103,6 +104,8 @@ async fn execute(
         Command::Receive(request) => report(session::serve(owner, request, inbox, outbox).await?),
         Command::Verify { to, map, topics, patterns } => {
             let topics = replicate::named_or_matching(admin, topics, &patterns).await?;
+            let Stated { map, .. } =
+                Stated { map, carry: None }.completed(admin, &to, &topics, inbox, outbox).await?;
             Box::pin(verify::run(owner, (to, map.parse()?, topics), inbox, outbox)).await?
         }
         Command::Copies { cluster, topic } => {
@@ -136,12 +139,24 @@ async fn execute(
         }
         Command::Check { to, topics, map, patterns } => {
             let topics = replicate::named_or_matching(admin, topics, &patterns).await?;
-            let check = Box::pin(pulsar::check(admin, &to, map.parse()?, &topics));
+            let mut stated = Stated { map, carry: None };
+            if patterns.planned.is_empty() {
+                stated = stated
+                    .completed(admin, &Remote::Pulsar(to.clone()), &topics, inbox, outbox)
+                    .await?;
+            }
+            let check = Box::pin(pulsar::check(admin, &to, stated.map.parse()?, &topics));
             cancellable(inbox, outbox, &progress, check).await?
         }
         Command::CheckPeer { to, map, topics, patterns } => {
             let topics = replicate::named_or_matching(admin, topics, &patterns).await?;
-            let check = Box::pin(peer::check(admin, &to, map.parse()?, &topics));
+            let mut stated = Stated { map, carry: None };
+            if patterns.planned.is_empty() {
+                stated = stated
+                    .completed(admin, &Remote::Peer(to.clone()), &topics, inbox, outbox)
+                    .await?;
+            }
+            let check = Box::pin(peer::check(admin, &to, stated.map.parse()?, &topics));
             cancellable(inbox, outbox, &progress, check).await?
         }
         Command::Reload { config } => {
@@ -158,9 +173,15 @@ async fn execute(
             let topics = replicate::named_or_matching(admin, topics, &patterns).await?;
             let subscriptions =
                 Vec::from_iter(patterns.planned.iter().flat_map(|plan| plan.subscriptions.clone()));
-            let (names, patterns, carry) =
-                (map.parse()?, patterns.parse()?, policies.carry(&subscriptions));
-            let admin = &admin.clone().matching(patterns.clone());
+            let mut stated = Stated { map, carry: Some(policies.carry(&subscriptions)) };
+            let admin = &admin.clone().matching(patterns.parse()?);
+            // A daemon would use only what its file says.
+            if let Some(to) = to.clone().filter(|to| to.has_admin() && patterns.planned.is_empty())
+            {
+                stated =
+                    stated.completed(admin, &Remote::Pulsar(to), &topics, inbox, outbox).await?;
+            }
+            let (names, carry) = (stated.map.parse()?, stated.carry.unwrap_or_default());
             let check =
                 Box::pin(source::check(admin, to.as_ref(), (&names, &carry), &topics, &patterns));
             cancellable(inbox, outbox, &progress, check).await?

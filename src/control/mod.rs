@@ -21,6 +21,7 @@ pub(crate) mod protocol;
 mod publish;
 mod pulsar;
 mod read_budget;
+mod recall;
 mod remote;
 mod replicate;
 mod request;

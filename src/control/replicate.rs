@@ -26,6 +26,7 @@ use super::owner::Owner;
 use super::protocol::{
     Globs, InitialPosition, ReplicateRequest, ReplicateSettings, Replicated, Reply, Until,
 };
+use super::recall::Stated;
 use super::remote::Target;
 use super::request::report;
 use super::startup::{CONCURRENT_TOPICS, NotReady, first_success};
@@ -45,7 +46,6 @@ pub(super) async fn run(
     let (region, start) = (manager.source_region(), SystemTime::now());
     let (mut hold, mut created) = (Hold::new(region.map(|it| &**it), &request), Vec::new());
     let prepare = async {
-        let names = request.settings.map.parse()?;
         if let Some(source) = manager.pulsar_source() {
             source.log_in().await.map_err(georepl::Error::from)?;
         }
@@ -53,6 +53,13 @@ pub(super) async fn run(
             owner.admin.create_missing_topics().await?;
         }
         let mut selection = select(&owner.admin, &mut request, outbox).await?;
+        // A restore may go to other names than the last one.
+        if !request.settings.restore {
+            let mut stated = Stated { map: request.settings.map.clone(), carry: None };
+            Box::pin(stated.complete(&owner.admin, &request.to, &request.topics, outbox)).await?;
+            request.settings.map = stated.map;
+        }
+        let names = request.settings.map.parse()?;
         let ReplicateSettings { patterns, subscriptions, .. } = &request.settings;
         let findings =
             review_selection(manager, &patterns.parse()?, &names, subscriptions, &request.topics)

@@ -8,7 +8,7 @@ use georepl::__private::{
 };
 use georepl::Error;
 use georepl::admin::{Admin, PolicyFinding, PolicyOutcome, Status};
-use georepl::manager::{NameMap, Pattern};
+use georepl::manager::NameMap;
 use georepl::replicator::pulsar::__private::{
     Lockout, check_copied_retention, keeps_subscribed, lockouts,
 };
@@ -18,7 +18,8 @@ use georepl::replicator::pulsar::{Grade, PulsarRemote, PulsarSource};
 
 use super::protocol::{CheckRow, Command};
 use super::pulsar;
-use crate::config::{Globs, Planned, Pulsar};
+use super::recall::missing_from_file;
+use crate::config::{Globs, Planned, Pulsar, Remote};
 
 const BLOCKS: &str = "; until then, cutover answers NO-GO";
 
@@ -73,7 +74,7 @@ pub(super) async fn check(
     to: Option<&Pulsar>,
     (names, carry): (&NameMap, &Carry),
     named: &[String],
-    patterns: &[Pattern],
+    globs: &Globs,
 ) -> Result<Vec<CheckRow>, Error> {
     let not_pulsar = || Error::invalid("this check needs a Pulsar cluster as its source");
     let source = admin.manager().pulsar_source().ok_or_else(not_pulsar)?;
@@ -82,7 +83,8 @@ pub(super) async fn check(
         if named.is_empty() { admin.topics().await? } else { admin.partitions_of(named).await? };
     let mut findings = source.check_name(to.and_then(Pulsar::name)).await;
     for finding in
-        review_selection(admin.manager(), patterns, names, &carry.subscriptions, &topics).await
+        review_selection(admin.manager(), &globs.parse()?, names, &carry.subscriptions, &topics)
+            .await
     {
         let aspect = if finding.cause.kind == "map" { "map" } else { "selection" };
         findings.push(Checked::new(None, aspect, (Grade::Warning, finding.detail)));
@@ -93,6 +95,12 @@ pub(super) async fn check(
         split_applications(source, names, remote.as_ref(), &carry.subscriptions, &topics).await
     {
         findings.push(Checked::new(None, "retry-topics", (Grade::Warning, warning)));
+    }
+    if let Some(to) = to.filter(|_| !globs.planned.is_empty())
+        && let Some(warning) =
+            missing_from_file(admin, &Remote::Pulsar(to.clone()), names, &topics).await
+    {
+        findings.push(Checked::new(None, "map", (Grade::Warning, warning)));
     }
     let collision = names.check_all(&topics).err();
     findings.extend(collision.map(|it| Checked::new(None, "map", (Grade::Failed, it.to_string()))));

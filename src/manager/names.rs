@@ -125,6 +125,28 @@ impl NameMap {
         self.0.iter().filter(is_unmatched).map(Rename::describe_unmatched).collect()
     }
 
+    /// The one that [`apply`](Self::apply) uses.
+    pub(crate) fn rename_of(&self, topic: &str) -> Option<&Rename> {
+        self.0
+            .iter()
+            .filter(|rename| rename.applies_to(topic))
+            .max_by_key(|rename| rename.from.len())
+    }
+
+    /// Whether a rename of a topic, of this namespace or of its tenant leads into the remote's namespace.
+    #[cfg(feature = "pulsar")]
+    pub(crate) fn leads_into(&self, namespace: &str) -> bool {
+        let namespace = format!("{namespace}/");
+        self.0.iter().any(|rename| {
+            rename.to.starts_with(&namespace) || namespace.starts_with(&format!("{}/", rename.to))
+        })
+    }
+
+    /// `None` if the rename conflicts with one that the map has.
+    pub(crate) fn with(&self, rename: Rename) -> Option<Self> {
+        Self::new(self.0.iter().cloned().chain([rename])).ok()
+    }
+
     pub(crate) fn renames(&self) -> &[Rename] {
         &self.0
     }

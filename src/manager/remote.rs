@@ -1,8 +1,9 @@
 //! The destination of replications.
 
 use std::any::Any;
+use std::collections::BTreeSet;
 use std::fmt;
-use std::sync::{Arc, Once};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use georepl_replicator::{
@@ -40,8 +41,8 @@ pub struct Remote {
     pub(crate) carry: Carry,
     /// The clones share it, so that new rules reach the running replications.
     pub(crate) selected: Arc<Selected>,
-    /// The warning that an earlier run copied the policies is logged for one topic only.
-    pub(super) policies_notice: Arc<Once>,
+    /// A warning about a dropped option is logged for one topic only.
+    pub(super) logged_notices: Arc<parking_lot::Mutex<BTreeSet<String>>>,
     /// The state of a Pulsar cluster or a backup. The module `pulsar` has its type, and imports this module.
     pub(super) pulsar: Option<Arc<dyn Any + Send + Sync>>,
 }
@@ -101,7 +102,7 @@ impl Remote {
             diagnostics: None,
             carry: Carry::default(),
             selected: Arc::default(),
-            policies_notice: Arc::new(Once::new()),
+            logged_notices: Arc::default(),
             pulsar: None,
         }
     }

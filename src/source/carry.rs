@@ -26,7 +26,7 @@ impl Carry {
     }
 
     /// The options of `replicate`, each with its value if it takes one.
-    pub(crate) fn options(&self) -> Vec<Vec<&str>> {
+    pub fn options(&self) -> Vec<Vec<&str>> {
         let mut options = Vec::new();
         for glob in &self.subscriptions {
             options.push(match glob.as_str() {

@@ -34,7 +34,7 @@ pub(crate) use self::record::{
     CursorRecord, Gap, ReplicationRecord, Stop, TopicRecord, age, cut, never_replicated, now_ms,
     remote_loss,
 };
-pub(crate) use self::runs::{RESTORES, RunOptions, has_sent};
+pub(crate) use self::runs::{RESTORES, RunOptions, has_sent, rename_between};
 use crate::error::Error;
 use crate::pattern::Pattern;
 use crate::region::Region;
@@ -119,6 +119,17 @@ pub(crate) trait TopicSource: Send + Sync {
     /// find out than an inspection.
     async fn outline(&self, _topic: &str) -> Option<(Vec<String>, bool)> {
         None
+    }
+
+    /// What the earlier runs to the remote have stored. `None` if the topic has no cursor for it.
+    async fn run_options(&self, (topic, remote): Link<'_>) -> Result<Option<RunOptions>, Error> {
+        let mut record = self.inspect(topic, Depth::Replications).await?;
+        Ok(record.replications.remove(remote).map(|replication| replication.options))
+    }
+
+    /// The remote's topic of which this one is a copy, as far as the source has recorded that.
+    async fn original(&self, _link: Link<'_>) -> Result<Option<String>, Error> {
+        Ok(None)
     }
 
     /// When the first entry of a backlog was published, unless the topic's record shows that.

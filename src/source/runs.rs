@@ -2,6 +2,8 @@
 //!
 //! They are properties of the cursor. Those hold numbers, so text is a part of the name.
 
+use std::collections::BTreeSet;
+
 use georepl_cursor::Progress;
 use georepl_replicator::filter::Scope;
 use georepl_replicator::source::{LogSource, SourceError};
@@ -10,6 +12,8 @@ use super::Carry;
 
 const PREFIX: &str = "run.";
 const TOPIC: &str = "run.topic/";
+const RENAME: &str = "run.map/";
+const DROPPED: &str = "run.dropped/";
 const SUBSCRIPTION: &str = "run.subscription/";
 const FORWARDS: &str = "run.forward";
 const WAS_RESTORE: &str = "run.restore";
@@ -23,6 +27,10 @@ pub(crate) const RESTORES: &str = "restore.unfinished";
 pub(crate) struct RunOptions {
     /// The topic's name at the remote. Earlier releases may not have stored it.
     pub(crate) topic: Option<String>,
+    /// The mapping that has given it that name, as `FROM=TO`. Releases before 0.1.5 stored none.
+    pub(crate) rename: Option<String>,
+    /// The options of an earlier run that a later one has left out, each as it is typed.
+    pub(crate) dropped: BTreeSet<String>,
     pub(crate) forwards: bool,
     /// Its subscriptions are sorted.
     pub(crate) carry: Carry,
@@ -37,6 +45,17 @@ pub(crate) fn has_sent(progress: &Progress) -> bool {
     progress.last_published.is_some_and(|it| it.incarnation == progress.incarnation)
 }
 
+/// The likeliest mapping that gives a topic another name, as `FROM=TO`.
+pub(crate) fn rename_between(topic: &str, there: &str) -> Option<String> {
+    let without_common = |separator| match [topic, there].map(|name| name.rsplit_once(separator)) {
+        [Some((from, end)), Some((to, same))] if end == same => Some([from, to]),
+        _ => None,
+    };
+    let [from, to] =
+        without_common("/").or_else(|| without_common("-partition-")).unwrap_or([topic, there]);
+    (from != to).then(|| format!("{from}={to}"))
+}
+
 impl RunOptions {
     pub(crate) fn of(progress: &Progress) -> Self {
         let after = |prefix| {
@@ -44,6 +63,8 @@ impl RunOptions {
         };
         Self {
             topic: after(TOPIC).next(),
+            rename: after(RENAME).next(),
+            dropped: after(DROPPED).collect(),
             forwards: progress.others.contains_key(FORWARDS),
             carry: Carry {
                 subscriptions: after(SUBSCRIPTION).collect(),
@@ -79,6 +100,8 @@ impl RunOptions {
             progress.others.insert(format!("{prefix}{text}"), 1);
         };
         self.topic.iter().for_each(|name| add(TOPIC, name));
+        self.rename.iter().for_each(|rename| add(RENAME, rename));
+        self.dropped.iter().for_each(|option| add(DROPPED, option));
         self.carry.subscriptions.iter().for_each(|glob| add(SUBSCRIPTION, glob));
         self.carry.shared_namespaces.iter().for_each(|name| add(SHARED_NAMESPACE, name));
         let flags = [
@@ -92,19 +115,14 @@ impl RunOptions {
 
     /// The option `--map`, if it is needed. The topics of a renamed namespace get the same one.
     pub(crate) fn mapping(&self, topic: &str) -> Vec<String> {
-        let mut words = Vec::new();
-        if let Some(there) = self.topic.as_deref().filter(|there| *there != topic) {
-            let without_common =
-                |separator| match [topic, there].map(|it| it.rsplit_once(separator)) {
-                    [Some((from, end)), Some((to, same))] if end == same => Some([from, to]),
-                    _ => None,
-                };
-            let [from, to] = without_common("/")
-                .or_else(|| without_common("-partition-"))
-                .unwrap_or([topic, there]);
-            words.extend(["--map".to_owned(), format!("{from}={to}")]);
-        }
-        words
+        let rename = self.topic.as_deref().and_then(|there| rename_between(topic, there));
+        rename.map_or_else(Vec::new, |rename| vec!["--map".into(), rename])
+    }
+
+    /// What the runs carry or forward, each option as it is typed.
+    pub(crate) fn typed(&self) -> BTreeSet<String> {
+        let carried = self.carry.options().into_iter().map(|words| words.join(" "));
+        carried.chain(self.forwards.then(|| "--forward".into())).collect()
     }
 
     /// The options of `replicate` that repeat them.
@@ -120,6 +138,20 @@ impl RunOptions {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Every later release must read them.
+    #[test]
+    fn mapping_consent_and_dropped_options_are_stored_as_names() {
+        let stored = r#"{"run.dropped/--permissions":1,"run.map/shop=store":1,"run.policies":1,"run.shared-namespace/store/eu":1}"#;
+        let stored = Progress::from_properties(serde_json::from_str(stored).unwrap()).unwrap();
+        let options = RunOptions::of(&stored);
+        assert_eq!(options.rename.as_deref(), Some("shop=store"));
+        assert_eq!(Vec::from_iter(&options.dropped), ["--permissions"]);
+        assert_eq!(Vec::from_iter(options.typed()), ["--policies", "--shared-namespace store/eu"]);
+        let mut written = Progress::default();
+        options.write(&mut written);
+        assert_eq!(written.others, stored.others);
+    }
 
     #[test]
     fn stored_options_become_arguments() {

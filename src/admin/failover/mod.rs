@@ -1,5 +1,6 @@
 //! Makes a Pulsar remote the home of the applications, without a request to the source.
 
+mod mapping;
 mod report;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -163,7 +163,7 @@ impl Connection {
         self.interrupted
     }
 
-    /// The next response. After a signal it cancels the command and keeps reading.
+    /// The next response. It prints the owner's notes itself. After a signal it cancels the command and keeps reading.
     pub(super) async fn next(&mut self) -> Result<Response, Failure> {
         loop {
             // An earlier call may have been dropped before it flushed.
@@ -171,7 +171,13 @@ impl Connection {
                 let _ = self.outbox.flush().await;
             }
             tokio::select! {
-                response = next_response(&self.location, &mut self.inbox) => return response,
+                response = next_response(&self.location, &mut self.inbox) => match response {
+                    Ok(Response::Progress(progress)) if progress["notes"].is_array() => {
+                        let notes = progress["notes"].as_array().into_iter().flatten();
+                        notes.filter_map(Value::as_str).for_each(crate::control::say);
+                    }
+                    response => return response,
+                },
                 () = self.interrupt.wait() => {
                     self.interrupted = true;
                     // The next read detects a broken connection.

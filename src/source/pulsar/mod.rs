@@ -13,7 +13,9 @@ use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt, stream};
 use georepl_cursor::{Loss, Place, Position, Progress, StartAt};
 use georepl_replicator::pulsar::__private::Reading;
+use georepl_replicator::pulsar::__private::{Origins, Trace};
 use georepl_replicator::pulsar::failover::{Failover, Subscriptions, Synced};
+use georepl_replicator::pulsar::policies::{Policies, Resource};
 use georepl_replicator::pulsar::source::{
     AnchorState, CursorError, CursorOptions, GapKind, Ledgers, TopicState, gaps_found,
 };
@@ -172,6 +174,16 @@ impl TopicSource for ClusterSource {
         }
         let state = "LedgerOpened".to_owned();
         Ok(TopicRecord { state, entries, bytes, replications, warning, ..TopicRecord::default() })
+    }
+
+    async fn original(&self, (topic, remote): Link<'_>) -> Result<Option<String>, Error> {
+        let (root, policies) = (crate::finding::root(topic), Policies::of_source(&self.0));
+        let origins = Origins::read(&policies, &Resource::Topic(root.into())).await?;
+        if let Some(original) = origins.originals(remote).first() {
+            return Ok(Some(format!("{original}{}", &topic[root.len()..])));
+        }
+        // An earlier release has not marked the topic.
+        Ok(Trace::at_source(&self.0, topic).moved_from(remote).await?.map(|moved| moved.topic))
     }
 
     async fn oldest_ms(&self, (topic, remote): Link<'_>) -> Option<u64> {

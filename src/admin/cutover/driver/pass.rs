@@ -28,6 +28,7 @@ impl Run<'_> {
             found.warnings = unselected::deleted(self, &names).await;
         }
         found.warnings.extend(unselected::of_selection(self, &names).await);
+        found.warnings.extend(self.describe_dropped());
         let defaults = self.client.check_defaults(self.source).await;
         if defaults.grade != Grade::Ok {
             found.warnings.push(defaults.detail);
@@ -38,6 +39,16 @@ impl Run<'_> {
             found.warnings.extend(unselected::left_behind(self, &names, policies).await?);
         }
         Ok(())
+    }
+
+    fn describe_dropped(&self) -> Option<String> {
+        let dropped = Vec::from_iter(self.dropped.lock().iter().cloned()).join(" ");
+        (!dropped.is_empty()).then(|| {
+            format!(
+                "an earlier replication had {dropped}, and a restart has left that out; if that was a \
+                 mistake, restart it with those options, and run cutover again"
+            )
+        })
     }
 
     /// Performs a phase's steps for each partition.

@@ -1,6 +1,6 @@
 //! What the passes and the partitions of one cut-over share.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -38,6 +38,8 @@ pub(crate) struct Run<'a> {
     pub(super) start: Instant,
     /// A partition was replicated under another name than this run gives it.
     pub(super) has_other_map: AtomicBool,
+    /// The options that a restart of the replication has left out, and that this run lacks too.
+    pub(super) dropped: Mutex<BTreeSet<String>>,
     /// By partition.
     pub(super) flags: Mutex<BTreeMap<String, Carry>>,
     pub(super) progress: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<Progress>>>>,
@@ -108,6 +110,7 @@ impl<'a> Run<'a> {
             comparisons: Semaphore::new(CONCURRENT_COMPARISONS),
             start: Instant::now(),
             has_other_map: false.into(),
+            dropped: Mutex::default(),
             flags: Mutex::default(),
             progress: Mutex::default(),
             replications: Mutex::default(),

@@ -12,7 +12,7 @@ use super::super::implied::{Earlier, implied, start_time};
 use super::run::Run;
 use crate::error::{Error, ErrorKind};
 use crate::manager::Retries;
-use crate::source::RunOptions;
+use crate::source::{Carry, RunOptions};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -53,6 +53,18 @@ impl Run<'_> {
         Ok(names)
     }
 
+    fn note_dropped(&self, stored: &RunOptions) {
+        let carry = Carry { subscriptions: Vec::new(), ..self.remote.carry.clone() };
+        let given =
+            RunOptions { carry, forwards: self.options.forward, ..RunOptions::default() }.typed();
+        // The cut-over names each subscription that a narrower selection has left out.
+        let is_narrowed = |option: &str| {
+            option.starts_with("--subscription") && !stored.carry.subscriptions.is_empty()
+        };
+        let missing = stored.dropped.difference(&given).filter(|option| !is_narrowed(option));
+        self.dropped.lock().extend(missing.cloned());
+    }
+
     /// The examination reports an anchor that cannot be read.
     async fn earlier(&self, topic: String) -> Earlier {
         let mut retries = Retries::default();
@@ -61,7 +73,9 @@ impl Run<'_> {
             if !retries.follow(anchor.as_ref().err()).await {
                 let Ok(Some(anchor)) = anchor else { return Earlier::default() };
                 // An interrupted run may have left an anchor without its options.
-                let RunOptions { topic: there, carry, .. } = RunOptions::of(&anchor.progress);
+                let stored = RunOptions::of(&anchor.progress);
+                self.note_dropped(&stored);
+                let RunOptions { topic: there, carry, .. } = stored;
                 let differs =
                     there.as_ref().is_some_and(|it| *it != self.remote.topic_name(&topic));
                 self.has_other_map.fetch_or(differs, Ordering::Relaxed);

@@ -13,18 +13,25 @@ use super::view::View;
 use crate::cli::args::{FailoverArgs, Output};
 use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
-use crate::control::Failure;
+use crate::control::{Failure, say};
 
 pub(super) async fn run(args: FailoverArgs, mut interrupt: Interrupt) -> Result<Health, Failure> {
     let (view, output) = (View::new(None, args.verbose), Output { json: args.output.json });
-    let mut failover = request::of(args)?;
+    let (mut failover, has_plan) = request::of(args)?;
     let spinner = Arc::new(Spinner::new());
     let shown = Arc::downgrade(&spinner);
     failover.listing = failover.listing.on_progress(move |done, total| {
         shown.upgrade().inspect(|it| it.show(&json!({ "looked_at": done, "of": total })));
     });
+    let run = async {
+        if !has_plan {
+            let notes = failover.recall_mapping().await;
+            spinner.suspend(|| notes.iter().for_each(say));
+        }
+        failover.run().await
+    };
     let report = tokio::select! {
-        report = Box::pin(failover.run()) => report?,
+        report = Box::pin(run) => report?,
         () = interrupt.wait() => return Err(Failure::interrupted("before the failover was complete")),
     };
     drop(spinner);

@@ -10,7 +10,8 @@ use crate::config::{Location, Pulsar, Remote};
 use crate::control::protocol::{Renames, Run};
 use crate::control::say;
 
-pub(super) fn of(args: FailoverArgs) -> Result<Failover, Error> {
+/// Also returns whether a valid file has the whole plan.
+pub(super) fn of(args: FailoverArgs) -> Result<(Failover, bool), Error> {
     let file = args.config.as_deref().map(Salvaged::read).transpose()?;
     if let Some(error) = file.as_ref().and_then(|file| file.error.as_ref()) {
         say(format_args!("warning: {error}"));
@@ -45,7 +46,8 @@ pub(super) fn of(args: FailoverArgs) -> Result<Failover, Error> {
             plan.as_ref().filter(|plan| !plan.rules.is_empty()).ok_or_else(unruled)?.selection(),
         );
     }
-    Ok(Failover {
+    let has_plan = plan.is_some() && file.as_ref().is_some_and(|file| file.error.is_none());
+    let failover = Failover {
         from: source_name(args.source.as_deref(), config)?,
         is_name_typed: args.source.as_deref().is_some_and(is_name),
         listing: Admin::new(Manager::for_pulsar(to.source()?)),
@@ -55,7 +57,8 @@ pub(super) fn of(args: FailoverArgs) -> Result<Failover, Error> {
             .shared_namespaces(shared),
         patterns: globs.parse()?,
         mode: if args.dry_run { Run::Dry } else { Run::Real }.mode(consent(args.yes)),
-    })
+    };
+    Ok((failover, has_plan))
 }
 
 fn is_name(text: &str) -> bool {

@@ -18,7 +18,6 @@ use crate::finding::root;
 use crate::manager::pulsar::retry_topics;
 use crate::manager::remote::Remote;
 use crate::pattern::Pattern;
-use crate::source::Depth;
 
 const CONCURRENT_TOPICS: usize = 8;
 
@@ -227,16 +226,14 @@ impl<'a> Ownership<'a> {
     async fn is_linked_at_source(&self, partition: &str) -> Result<bool, Error> {
         let Some(source) = self.source.running() else { return Ok(false) };
         let (remote, there) = (self.remote.name(), self.remote.topic_name(partition));
-        let record = match source.inspect(partition, Depth::Replications).await {
+        let stored = match source.run_options((partition, remote)).await {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
-            record => record?,
+            stored => stored?,
         };
-        if let Some(replication) = record.replications.get(remote) {
-            return Ok(replication.options.topic.as_ref().is_none_or(|stored| *stored == there));
-        }
-        let Some(cluster) = source.pulsar() else { return Ok(false) };
-        let moved = Trace::at_source(cluster, partition).moved_from(remote).await?;
-        Ok(moved.is_some_and(|moved| moved.topic == there))
+        Ok(match stored {
+            Some(options) => options.topic.is_none_or(|name| name == there),
+            None => source.original((partition, remote)).await? == Some(there),
+        })
     }
 
     /// The source's topics in the namespaces of these, each with its partitions.

@@ -53,9 +53,14 @@ pub(super) async fn follow(job: &Job, source: &PulsarSource, cursor: &PulsarCurs
 
 /// Call it after the backlog is drained and the subscriptions exist.
 pub(super) async fn finish(job: &Job, cursor: &PulsarCursor) -> Result<(), Error> {
-    if !job.remote.carry.policies && RunOptions::of(&cursor.progress()).carry.policies {
+    let (stored, given) = (RunOptions::of(&cursor.progress()).carry, &job.remote.carry);
+    if stored.policies && !given.policies {
         job.replication.add_notice(
             "an earlier run had --policies, and this one has not updated them; run it again with that option",
+        );
+    } else if stored.permissions && !given.permissions {
+        job.replication.add_notice(
+            "an earlier run had --permissions, and this one has not updated the grants; run it again with that option",
         );
     }
     sync(job, cursor, recently(job)).await
