@@ -28,6 +28,8 @@ remote:
   policies: true
   # With the policies, also copies grants and tenant admin roles.
   permissions: true
+  # With the policies, the remote's namespaces that get them although other topics use them.
+  sharedNamespaces: []
   # Other names at the remote, such as shop/eu=store/europe.
   map: []
   # The rates of each shard, such as 50MiB and 10000. The defaults are unlimited.

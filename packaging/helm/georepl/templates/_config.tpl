@@ -64,6 +64,7 @@ The pod has each in /etc/georepl/SIDE-OPTION.
   "policies" $values.remote.policies
   "permissions" (and $values.remote.policies $values.remote.permissions) -}}
 {{- with $values.remote.subscriptions }}{{ $_ := set $remote "subscriptions" . }}{{ end -}}
+{{- with and $values.remote.policies $values.remote.sharedNamespaces }}{{ $_ := set $remote "shared_namespaces" . }}{{ end -}}
 {{- with $values.remote.map }}{{ $_ := set $remote "map" . }}{{ end -}}
 {{- with $values.remote.bytesPerSecond }}{{ $_ := set $remote "bytes_per_second" . }}{{ end -}}
 {{- with $values.remote.messagesPerSecond }}{{ $_ := set $remote "messages_per_second" (int64 .) }}{{ end -}}
