@@ -146,3 +146,53 @@ fn daemon_starts_on_a_new_volume_and_reload_agrees_with_check() {
         }
     }
 }
+
+#[test]
+fn commands_take_the_rules_topics_and_the_only_remote_in_spite_of_a_mistake_elsewhere() {
+    let site = Site::new();
+    let east = site.daemon("east", "[listener]\nlisten = '127.0.0.1:0'\n");
+    // Each rule has its own exceptions, and the last one has no topic yet.
+    let rules = to_east(east.listener(), "o*")
+        + "except = 'o*-eu'\n[[rule]]\nmatch = ['orders-*', 'later-*']\nto = 'east'\n";
+    let mut west = site.daemon("west", &rules);
+    let topics = ["orders", "orders-eu", "other-eu", "private"];
+    topics.iter().for_each(|topic| west.publish(topic, &lines(0..1)));
+    topics[..2].iter().for_each(|topic| drop(east.read(topic, 1)));
+    let named = |line: &str| {
+        let said = output(&mut site.configured(&format!("{line} --json")), 0);
+        Vec::from_iter(
+            topics.into_iter().filter(|topic| said.contains(&format!("default/{topic}\""))),
+        )
+    };
+    let file = site.beside("west").join("georepl.toml");
+    let valid = fs::read_to_string(&file).unwrap();
+    fs::write(&file, format!("{valid}[limits]\nmemroy = '1GiB'\n")).unwrap();
+    until("the acknowledgements", || {
+        site.configured("verify").output().unwrap().status.success().then_some(())
+    });
+    assert_eq!(named("verify"), ["orders", "orders-eu"]);
+    assert_eq!(named("verify --except orders-eu"), ["orders"]);
+    assert_eq!(named("status"), topics);
+    assert!(output(&mut site.configured("check"), 0).contains("limits.memroy: unknown key"));
+
+    west.stop("TERM");
+    fs::write(&file, valid.replace("except", "exept")).unwrap();
+    assert!(output(&mut site.configured("remote remove --yes"), 2).contains("rule[1].exept"));
+    fs::write(&file, valid).unwrap();
+    output(&mut site.configured("replicate --to east private"), 0);
+    assert_eq!(named("remote remove --yes"), ["orders", "orders-eu"]);
+}
+
+#[test]
+fn exception_that_cannot_apply_is_a_warning_of_the_check_the_daemon_and_the_command() {
+    let site = Site::new();
+    let rules =
+        "[remote.east]\nurl = 'east'\n[[rule]]\nmatch = 'shop/*'\nexcept = '*-DLQ'\nto = 'east'\n";
+    let west = site.daemon("west", rules);
+    let warning = "is in public/default, so write";
+    until("the warning", || west.log().concat().contains(warning).then_some(()));
+    assert!(output(&mut site.configured("run --check"), 0).contains(warning));
+    output(site.configured("publish shop/eu/orders-DLQ").stdin(Stdio::null()), 0);
+    let replicate = "replicate --to ./north --match shop/* --except *-DLQ";
+    assert!(output(&mut site.configured(replicate), 0).contains(warning));
+}

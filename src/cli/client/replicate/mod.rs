@@ -15,7 +15,7 @@ use super::connection::{Connection, with_connection};
 use super::progress_log::ProgressLog;
 use super::show;
 use super::view::View;
-use crate::cli::args::{ReplicateArgs, until};
+use crate::cli::args::{Output, ReplicateArgs, until};
 use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
 use crate::config::Location;
@@ -25,32 +25,29 @@ use crate::control::protocol::{
 };
 use crate::control::{ATTACH_TIMEOUT, Exit, Failure, HANDOVER_TIMEOUT, say};
 
-pub(super) async fn run(args: ReplicateArgs, interrupt: Interrupt) -> Result<Health, Failure> {
-    let ReplicateArgs {
-        from,
-        to,
-        topics,
-        follow,
-        quarantine_after,
-        rate,
-        create_topics,
-        shard,
-        bookies,
-        settings,
-        verbose,
-        output,
-    } = args;
-    let from = bookies.apply(from, shard)?;
+/// The source, and the valid request for its owner.
+fn request(args: ReplicateArgs) -> Result<(Location, ReplicateRequest), Failure> {
+    let ReplicateArgs { to, topics, quarantine_after, rate, .. } = args;
+    let from = args.bookies.apply(args.from, args.shard)?;
     // The owner process has another working directory.
-    let (to, until, settings) = (to.absolute(), until(follow), ReplicateSettings::from(*settings));
-    let create_topics = create_topics || (settings.restore && to.has_admin());
-    let started = SystemTime::now();
-    let mut logged = FindingLog::new(follow, topics.len() > 1 || !settings.patterns.is_empty());
-    let mut request =
+    let (to, until, settings) =
+        (to.absolute(), until(args.follow), ReplicateSettings::from(*args.settings));
+    let create_topics = args.create_topics || (settings.restore && to.has_admin());
+    let request =
         ReplicateRequest { to, topics, until, quarantine_after, rate, create_topics, settings };
     let invalid =
         |Invalid { field, why }| Failure::new(Exit::Usage, format!("{}: {why}", field.flag()));
     request.plan().validate(&from).map_err(invalid)?;
+    Ok((from, request))
+}
+
+pub(super) async fn run(args: ReplicateArgs, interrupt: Interrupt) -> Result<Health, Failure> {
+    let ReplicateArgs { follow, shard, verbose, .. } = args;
+    let output = Output { json: args.output.json };
+    let (from, mut request) = request(args)?;
+    let started = SystemTime::now();
+    let has_several = request.topics.len() > 1 || !request.settings.patterns.is_empty();
+    let mut logged = FindingLog::new(follow, has_several);
     let mut timeout = ATTACH_TIMEOUT;
     let mut log = ProgressLog::default();
     let (named, globs) = (request.topics.clone(), request.settings.patterns.clone());
@@ -153,4 +150,71 @@ pub(super) async fn run(args: ReplicateArgs, interrupt: Interrupt) -> Result<Hea
         return Ok(Health::Unhealthy);
     }
     Ok(health.max(show::interrupted(backlog)))
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+    use crate::cli::args::{Cli, Command, RegionCommand};
+    use crate::config::file::Config;
+    use crate::config::plan::Plan;
+
+    const WEST: &str = "pulsar://west:6650?admin=http://west:8080#west";
+    const EAST: &str = "pulsar://east:6650?admin=http://east:8080#east";
+
+    fn of_flags(flags: &str) -> Result<Plan, String> {
+        let line = format!("georepl replicate --from {WEST} --to {EAST} --match shop/* {flags}");
+        let Command::OnRegion(RegionCommand::Replicate(args)) =
+            Cli::parse_from(line.split_whitespace()).command
+        else {
+            unreachable!("the line starts with replicate")
+        };
+        Ok(request(args).map_err(|failure| failure.message)?.1.plan())
+    }
+
+    fn of_file(remote: &str, rule: &str) -> Result<Plan, String> {
+        let text = format!(
+            "source = '{WEST}'\n[remote.east]\nurl = '{EAST}'\n{remote}\n[[rule]]\nmatch = 'shop/*'\nto = 'east'\n{rule}"
+        );
+        let config = Config::parse("file".as_ref(), text.as_bytes()).unwrap();
+        let plan = config.plan("east").unwrap();
+        plan.validate(&config.region.0)
+            .map_err(|Invalid { field, why }| format!("{}: {why}", field.key("east")))?;
+        Ok(plan)
+    }
+
+    #[test]
+    fn flags_and_a_file_give_the_same_plan() {
+        let flags = "--except shop/*/tmp --map shop/eu=store/europe --subscription app* --policies --permissions \
+            --shared-namespace store/europe --create-topics --remote-rate 9 --remote-byte-rate 1MiB --forward \
+            --start latest --ttl 7d --byte-rate 2KiB --idle-timeout 2m";
+        let remote = "map = 'shop/eu=store/europe'\nsubscriptions = 'app*'\npolicies = true\npermissions = true\n\
+            shared_namespaces = 'store/europe'\ncreate_topics = true\nmessages_per_second = 9\nbytes_per_second = '1MiB'";
+        let rule = "except = 'shop/*/tmp'\nforward = true\nstart = 'latest'\nttl = '7d'\nbytes_per_second = '2KiB'\n\
+            idle_timeout = '2m'";
+        assert_eq!(of_flags(flags).unwrap(), of_file(remote, rule).unwrap());
+        assert_eq!(of_flags("").unwrap(), of_file("", "").unwrap());
+    }
+
+    #[test]
+    fn each_front_end_has_the_same_error_under_its_own_name() {
+        for (flag, key, remote, rule) in [
+            ("--map a=c --map b=c", "remote.east.map", "map = ['a=c', 'b=c']", ""),
+            (
+                "--shared-namespace a/b",
+                "remote.east.shared_namespaces",
+                "shared_namespaces = 'a/b'",
+                "",
+            ),
+            ("--quarantine-after 1", "rule[1].quarantine_after", "", "quarantine_after = 1"),
+        ] {
+            let name = flag.split(' ').next().unwrap();
+            assert_eq!(
+                of_flags(flag).unwrap_err().replacen(name, key, 1),
+                of_file(remote, rule).unwrap_err()
+            );
+        }
+    }
 }

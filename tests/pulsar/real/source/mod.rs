@@ -18,6 +18,7 @@ mod merges;
 mod monitoring;
 mod operating;
 mod options;
+mod plans;
 mod policies;
 mod reasons;
 mod receipts;

@@ -12,7 +12,7 @@ impl Route<'_> {
 }
 
 #[test]
-fn forgotten_mapping_is_refused_and_harms_nothing() {
+fn forgotten_mapping_is_recalled_and_another_one_is_refused() {
     let route = Route::new(&SHARED);
     let topic = route.topic("t");
     let mapped = format!("{topic} --map {topic}={topic}2");
@@ -20,9 +20,11 @@ fn forgotten_mapping_is_refused_and_harms_nothing() {
     route.replicate(&mapped, 0);
     route.produce(&topic, 2..3);
     assert!(route.advice(&route.west, &topic).contains(&format!("--map '{topic}={topic}2'")));
-    let refusal = route.shell.run(&route.line("replicate", &topic), 1).concat();
+    let other = route.line("replicate", &format!("{topic} --map {topic}={topic}"));
+    let refusal = route.shell.run(&other, 1).concat();
     assert!(refusal.contains("use the same mapping"), "{refusal}");
-    route.replicate(&mapped, 0);
+    let [_, notes] = route.shell.run(&route.line("replicate", &topic), 0);
+    assert!(notes.contains("using --map"), "{notes}");
     assert_eq!(SHARED.numbers("east", &format!("{topic}2")), [0, 1, 2]);
 }
 
@@ -121,7 +123,7 @@ fn empty_topic_is_not_mapped_to_the_copies_of_another() {
 }
 
 #[test]
-fn empty_topic_whose_mapping_is_forgotten_does_not_take_the_copies_of_another() {
+fn empty_topic_whose_mapping_is_changed_does_not_take_the_copies_of_another() {
     let [route, other, third] = [(); 3].map(|()| Route::new(&SHARED));
     let (topic, empty) = (route.topic("t"), other.topic("t"));
     route.admin(format!("subscribe {topic} app"));
@@ -131,6 +133,7 @@ fn empty_topic_whose_mapping_is_forgotten_does_not_take_the_copies_of_another() 
         &format!("{topic} --subscriptions --map {}={}", route.namespace, other.namespace),
         0,
     );
-    let forgotten = other.line("replicate", &format!("{empty} --subscriptions"));
-    assert!(other.failure(&forgotten).contains("a second topic"));
+    let changed =
+        other.line("replicate", &format!("{empty} --subscriptions --map {empty}={empty}"));
+    assert!(other.failure(&changed).contains("a second topic"));
 }

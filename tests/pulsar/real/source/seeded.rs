@@ -14,7 +14,11 @@
 //!
 //! Half of the seeds publish longer runs, and read closed ledgers from the bookies.
 //!
+//! A seed also moves a second tenant, with its policies, to where [other teams](neighbours) have their data.
+//!
 //! `GEOREPL_SEED` is the first seed, and `GEOREPL_SEEDS` their number.
+
+mod neighbours;
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -868,13 +872,20 @@ fn play(site: &Site, seed: u64) -> Option<bool> {
 
 fn play_seeds(default: u64) {
     let count = std::env::var("GEOREPL_SEEDS").map_or(default, |count| count.parse().unwrap());
+    // Six seeds have each kind of sharing and each ending.
+    let with_neighbours = if count > 10 { count } else { 6 };
     let first = georepl_tests::seed();
     let of_brokers = |remainder: usize| {
         let seeds = (0..count).map(|it| first.wrapping_add(it));
         let seeds = Vec::from_iter(seeds.filter(|seed| (seed % 2) as usize == remainder));
         let site = (!seeds.is_empty()).then(|| Site::up(BROKERS[remainder]));
+        let play_both = |site, seed: u64| {
+            let is_unharmed =
+                seed.wrapping_sub(first) >= with_neighbours || neighbours::play(site, seed);
+            (seed, play(site, seed).filter(|_| is_unharmed))
+        };
         Vec::from_iter(
-            site.iter().flat_map(|site| seeds.iter().map(move |it| (*it, play(site, *it)))),
+            site.iter().flat_map(|site| seeds.iter().map(move |seed| play_both(site, *seed))),
         )
     };
     let results = std::thread::scope(|scope| {
@@ -908,4 +919,14 @@ fn go_is_exact_with_two_brokers_a_proxy_and_striped_and_offloaded_ledgers() {
     assert!(results.iter().all(Option::is_some) && results.contains(&Some(true)), "{results:?}");
     let files = format!("{}/offloaded", site.clusters.servers.variable("RIG_DIR"));
     assert!(std::fs::read_dir(files).unwrap().count() > 0, "no ledger was offloaded");
+}
+
+#[test]
+#[ignore = "slow: .ci/full servers"]
+fn other_teams_observe_no_change_when_a_tenant_moves() {
+    let (site, first) = (Site::up(BROKERS[0]), georepl_tests::seed());
+    let count = std::env::var("GEOREPL_SEEDS").map_or(15, |count| count.parse().unwrap());
+    let seeds = (0..count).map(|index| first.wrapping_add(index));
+    let failed = Vec::from_iter(seeds.filter(|seed| !neighbours::play(&site, *seed)));
+    assert_eq!(failed, [0; 0], "these seeds have failed");
 }

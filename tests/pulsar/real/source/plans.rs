@@ -1,0 +1,114 @@
+//! What a plan selects, remembers and owns. `seeded/neighbours.rs` has the shared remotes.
+
+use georepl_tests::daemon::{Daemon, until};
+use serde_json::{Value, json};
+
+use super::Route;
+use crate::real::SHARED;
+
+impl Route<'_> {
+    fn said(&self, command: &str, arguments: &str, status: i32) -> String {
+        self.shell.run(&self.line(command, arguments), status).concat()
+    }
+}
+
+#[test]
+fn check_and_go_name_the_retry_topics_of_the_selected_subscriptions() {
+    let route = Route::new(&SHARED);
+    let orders = route.with_backlog("orders");
+    let own = ["orders-app-RETRY", "orders-app-DLQ", "app-RETRY"];
+    let others = ["orders-archive-app-DLQ", "orders-gone-DLQ"];
+    own.iter().chain(&others).for_each(|name| drop(route.topic(name)));
+    for command in ["check", "cutover"] {
+        let said = route.said(command, &orders, 0);
+        let named =
+            own.iter().chain(&others).filter(|name| said.contains(&format!("/{name}, a retry")));
+        assert_eq!(Vec::from_iter(named.copied()), own, "{said}");
+    }
+
+    let all = format!("--match {}/*", route.namespace);
+    assert!(!route.said("check", &all, 0).contains("a retry"));
+    let said = route.said("check", &format!("{all} --map {orders}={orders}2"), 1);
+    assert!(said.contains(&format!("looks for {orders}2-app-DLQ")), "{said}");
+}
+
+#[test]
+fn restart_and_go_name_a_dropped_option_until_a_run_has_it_again() {
+    let route = Route::west_only(&SHARED);
+    route.with_backlog("orders");
+    route.said("replicate", &route.all("--policies --permissions --subscriptions"), 0);
+    let line = route.line("replicate", &route.all("--policies --subscriptions --follow"));
+    let mut restarted = route.shell.spawn(&line);
+    restarted.says("the last run had --permissions, which this one leaves out");
+    let names_it =
+        || route.said("cutover", &route.all("--rehearse"), 0).contains("had --permissions");
+    until("the stored option", || names_it().then_some(()));
+    restarted.stop();
+    let go = route.said("cutover", route.all("").trim_end(), 0);
+    assert!(go.contains("had --permissions") && go.contains("using --policies\n"), "{go}");
+
+    route.said("replicate", &route.all("--policies --permissions --subscriptions"), 0);
+    assert!(!names_it());
+}
+
+#[test]
+fn daemon_copies_an_empty_namespace_and_status_fails_for_a_mistyped_subscription() {
+    let route = Route::west_only(&SHARED);
+    let (tenant, empty) = (route.tenant(), format!("namespaces/{}/empty", route.tenant()));
+    route.set(
+        "west",
+        &empty,
+        "PUT  {\"replication_clusters\":[\"west\"]}\nPOST maxProducersPerTopic 7",
+    );
+    route.with_backlog("orders");
+    let config = format!(
+        "source = '{}'\n[remote.east]\nurl = '{}'\npolicies = true\nsubscriptions = ['app', 'biling']\n\
+         map = '{tenant}/us=a/b'\n[[rule]]\nmatch = '{tenant}/*'\nto = 'east'\n",
+        route.west, route.east
+    );
+    let daemon = Daemon::start(env!("CARGO_BIN_EXE_georepl"), route.shell.0.path(), &config);
+    until("the empty namespace", || {
+        (route.show("east", &empty, "maxProducersPerTopic") == 7).then_some(())
+    });
+    for warning in ["biling", "/us=a/b matches no selected topic"] {
+        until(warning, || daemon.log().concat().contains(warning).then_some(()));
+    }
+    let status = route.shell.json("status --config georepl.toml", 1);
+    assert!(status["warnings"].to_string().contains("biling"), "{status}");
+}
+
+/// The records lose their originals, as if 0.1.4 had written them.
+#[test]
+fn standby_of_an_earlier_release_keeps_its_namespace_until_another_team_publishes_there() {
+    let route = Route::west_only(&SHARED);
+    let topics = [route.with_backlog("orders"), route.with_backlog("deleted"), route.topic("idle")];
+    route.set("west", &route.space(), "POST messageTTL 86400");
+    let options = route.all("--policies --subscriptions");
+    route.said("replicate", &options, 0);
+    let record = json!({"claims": {}, "waiting": {"messageTTL": 86_400}}).to_string();
+    route.set(
+        "east",
+        &route.space(),
+        &format!("PUT properties {}", json!({"georepl.policies.west": record})),
+    );
+    for topic in &topics {
+        route.set("east", topic, "DELETE properties?key=georepl.policies.west null");
+    }
+    for topic in &topics[1..] {
+        route.set("west", &format!("{topic}?force=true&"), "DELETE  null");
+    }
+    let failover = format!("failover --from west --to {} {}", route.east, route.all("--dry-run"));
+    let outcome = || route.shell.json(&failover, 0)["policies"][0]["outcome"].take();
+    assert_eq!(outcome(), "waiting");
+    route.set("west", &route.space(), "POST maxProducersPerTopic 7");
+    route.said("replicate", &options, 0);
+    assert_eq!(route.show("east", &route.space(), "maxProducersPerTopic"), 7);
+
+    let theirs = SHARED.topic(&route.namespace, "payroll");
+    SHARED.java(format!("produce east {theirs}"));
+    assert_eq!(outcome(), "held");
+    route.set("west", &route.space(), "POST maxProducersPerTopic 8");
+    let report = route.shell.json(&route.line("replicate", &options), 0);
+    assert_eq!(report["policies"][0]["shared_with"], json!([theirs]), "{report}");
+    assert_eq!(route.show("east", &route.space(), "maxProducersPerTopic"), Value::from(7));
+}
