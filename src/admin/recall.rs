@@ -21,9 +21,7 @@ const REGION_TOPICS_PER_NAMESPACE: usize = 8;
 /// What the stored replications add to a command.
 #[derive(Default)]
 pub struct Recalled {
-    /// The given mapping, with the stored renames of the topics to which it does not apply.
-    pub names: NameMap,
-    /// The renames of earlier runs to the remote.
+    /// The renames of earlier runs to the remote, for the topics to which no given one applies.
     pub repeated: Vec<Rename>,
     /// Those that lead back to the topics from which the applications have moved.
     pub reversed: Vec<Rename>,
@@ -37,6 +35,7 @@ pub struct Recalled {
 struct Stored {
     topic: String,
     there: String,
+    /// The one that has given it that name, if that is stored.
     rename: Option<Rename>,
     /// `None` if the topic has only come from the remote.
     carry: Option<Carry>,
@@ -100,26 +99,44 @@ async fn stored(admin: &Admin, partition: &str, remote: &str) -> Result<Option<S
         }
         _ => return Ok(None),
     };
-    let rename =
-        rename.or_else(|| rename_between(partition, &there)).and_then(|text| text.parse().ok());
+    let rename = rename.and_then(|text| text.parse().ok());
     Ok(Some(Stored { topic: partition.into(), there, rename, carry }))
 }
 
+impl Stored {
+    /// The stored rename, or else the likeliest.
+    fn rename(&self) -> Option<Rename> {
+        self.rename.clone().or_else(|| rename_between(&self.topic, &self.there)?.parse().ok())
+    }
+
+    /// For a topic whose rename is unknown, and is not its namespace's.
+    fn own_rename(&self) -> Option<Rename> {
+        let is_needed = self.rename.is_none() && self.topic != self.there;
+        format!("{}={}", root(&self.topic), root(&self.there)).parse().ok().filter(|_| is_needed)
+    }
+}
+
+/// Earlier runs may have had different mappings. It leaves out a rename that contradicts another topic's
+/// name, so that the replications refuse to go on, and the operator decides.
 fn complete(given: &NameMap, stored: &[Stored]) -> Recalled {
-    let mut recalled = Recalled { names: given.clone(), ..Recalled::default() };
     let unmapped = || stored.iter().filter(|stored| given.rename_of(&stored.topic).is_none());
-    // A topic gets a rename of its own if that of its namespace or tenant does not fit it.
-    let own =
-        |stored: &Stored| format!("{}={}", root(&stored.topic), root(&stored.there)).parse().ok();
-    let wide = unmapped().map(|stored| (stored, stored.rename.clone()));
-    for (stored, rename) in wide.chain(unmapped().map(|stored| (stored, own(stored)))) {
-        if let Some(rename) = rename.filter(|_| recalled.names.apply(&stored.topic) != stored.there)
-            && let Some(names) = recalled.names.with(rename.clone())
-        {
-            recalled.names = names;
-            if stored.carry.is_some() { &mut recalled.repeated } else { &mut recalled.reversed }
-                .push(rename);
-        }
+    let add = |names: NameMap, rename: Rename| names.with(rename).unwrap_or(names);
+    let all = unmapped().filter_map(Stored::rename).fold(given.clone(), add);
+    let is_wrong = |names: &NameMap, stored: &Stored| names.apply(&stored.topic) != stored.there;
+    let contradicted = unmapped().filter(|stored| is_wrong(&all, stored));
+    let contradicted =
+        Vec::from_iter(contradicted.filter_map(|stored| all.rename_of(&stored.topic)));
+    let agreed = all.renames().iter().filter(|rename| !contradicted.contains(rename));
+    let agreed = agreed.cloned().fold(given.clone(), add);
+    let own = unmapped().filter(|stored| is_wrong(&agreed, stored)).filter_map(Stored::own_rename);
+    let names = own.fold(agreed.clone(), add);
+
+    let mut recalled = Recalled::default();
+    for rename in &names.renames()[given.renames().len()..] {
+        let is_repeated =
+            unmapped().any(|stored| stored.carry.is_some() && rename.applies_to(&stored.topic));
+        if is_repeated { &mut recalled.repeated } else { &mut recalled.reversed }
+            .push(rename.clone());
     }
     let with_policies =
         || stored.iter().filter_map(|stored| stored.carry.as_ref().filter(|carry| carry.policies));
@@ -133,28 +150,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_topic_keeps_its_stored_name_unless_a_given_mapping_applies_to_it() {
-        let name = |path: &str| format!("persistent://{path}");
+    fn rename_is_repeated_unless_a_given_one_applies_or_another_topic_contradicts_it() {
         let stored = [
             ("a/x/t", "b/x/t", Some("a=b")),
-            ("a/x/u-partition-0", "a/x/u-partition-0", None),
-            ("a/y/t", "c/y/t", Some("a/y=c/y")),
-            ("d/x/t", "e/x/t", Some("d=e")),
+            ("a/y/t-partition-0", "c/y/t-partition-0", Some("a/y=c/y")),
+            ("given/x/t", "d/x/t", Some("given=d")),
+            ("mixed/x/t", "e/x/t", Some("mixed=e")),
+            ("mixed/x/u", "mixed/x/u", None),
+            // An earlier release has stored no rename.
+            ("old/x/t", "f/x/t", None),
+            ("old/y/t", "g/y/t", None),
+            ("old/y/u", "old/y/u", None),
         ];
         let stored = stored.map(|(topic, there, rename)| Stored {
-            topic: name(topic),
-            there: name(there),
+            topic: format!("persistent://{topic}"),
+            there: format!("persistent://{there}"),
             rename: rename.map(|text| text.parse().unwrap()),
             carry: Some(Carry::default()),
         });
-        let names = complete(&NameMap::new(["d=f".parse().unwrap()]).unwrap(), &stored).names;
-        for (topic, there) in [
-            ("a/new/t", "b/new/t"),
-            ("a/x/u-partition-3", "a/x/u-partition-3"),
-            ("a/y/new", "c/y/new"),
-            ("d/x/t", "f/x/t"),
-        ] {
-            assert_eq!(names.apply(&name(topic)), name(there));
-        }
+        let repeated =
+            complete(&NameMap::new(["given=h".parse().unwrap()]).unwrap(), &stored).repeated;
+        let repeated = Vec::from_iter(repeated.iter().map(Rename::to_string));
+        assert_eq!(repeated, ["a=b", "a/y=c/y", "old/x=f/x", "old/y/t=g/y/t"]);
     }
 }

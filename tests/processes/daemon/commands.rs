@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader};
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
-use georepl_tests::daemon::{topic_path, until};
+use georepl_tests::daemon::{TOKEN, topic_path, until};
 use serde_json::{Value, json};
 
 use super::{config, to_east};
@@ -42,7 +42,7 @@ fn remote_is_checked_and_verified_by_its_name() {
     west.publish("private", &lines(0..1));
     run("check --to east orders", 0);
     run("--config west/georepl.toml topic list", 0);
-    assert!(run("check --to east", 1).contains("west may not write"));
+    assert!(run("check --to east --match *", 1).contains("west may not write"));
     assert_eq!(east.http().send("GET /v1/topics").json(), json!([]));
 
     let message = json!({"payload": "a", "key": "k", "properties": {"app": "shop"}});
@@ -191,7 +191,10 @@ fn exception_that_cannot_apply_is_a_warning_of_the_check_the_daemon_and_the_comm
     let west = site.daemon("west", rules);
     let warning = "is in public/default, so write";
     until("the warning", || west.log().concat().contains(warning).then_some(()));
-    assert!(output(&mut site.configured("run --check"), 0).contains(warning));
+    assert!(
+        output(site.configured("run --check").env("GEOREPL_TEST_TOKEN", TOKEN), 0)
+            .contains(warning)
+    );
     output(site.configured("publish shop/eu/orders-DLQ").stdin(Stdio::null()), 0);
     let replicate = "replicate --to ./north --match shop/* --except *-DLQ";
     assert!(output(&mut site.configured(replicate), 0).contains(warning));
