@@ -2,6 +2,8 @@
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phrase {
+    /// Pulsar 3.0 reports this as a `MetadataError` to a role that is no superuser.
+    NoNamespace,
     AlreadyConnected,
     AlreadyExists,
     AutoUpdateDisabled,
@@ -46,6 +48,7 @@ impl Phrase {
             Self::InvalidSchema => &["invalid schema definition"],
             Self::InvalidSubscriptionName => &["subscription only contains"],
             Self::NamespaceOfOtherCluster => &["namespace missing local cluster name"],
+            Self::NoNamespace => &["Tenant or namespace or topic does not exist"],
             Self::NoSubscription => &["subscription does not exist"],
             Self::Partition => &["partition"],
             Self::ReservedSubscriptionName => &["reserved subscription name"],

@@ -77,7 +77,9 @@ impl From<PulsarError> for CursorError {
     fn from(error: PulsarError) -> Self {
         let message = format!("source cluster: {error}");
         match error.remedy() {
-            _ if error.is(ServerError::TopicNotFound) => Self::NotFound(message),
+            _ if error.is(ServerError::TopicNotFound) || error.says(Phrase::NoNamespace) => {
+                Self::NotFound(message)
+            }
             _ if error.is(ServerError::SubscriptionNotFound) => Self::Refused(format!(
                 "{message}; allow the automatic creation of subscriptions in the namespace"
             )),

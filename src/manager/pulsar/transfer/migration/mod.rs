@@ -188,7 +188,7 @@ impl Migration<'_> {
 
     /// Lets a failover tell the topic from those of others. A sync of its policies does that too.
     async fn mark_topic(&self) -> Result<(), Error> {
-        let (root, index) = partition_of(self.job.topic()).unwrap_or((self.job.topic(), 0));
+        let (root, index) = partition_of(self.job.topic()).unwrap_or_else(|| (self.job.topic(), 0));
         if self.job.remote.carry.policies || index > 0 {
             return Ok(());
         }
