@@ -100,7 +100,11 @@ impl Policies {
             };
             let found = sync.find_or_create(name).await?;
             let (exists, key) = (found.is_some(), rules.origin.key(resource));
-            let state = found.unwrap_or_default();
+            let mut state = found.unwrap_or_default();
+            if let (false, true, Resource::Namespace(name)) = (exists, rules.permissions, resource)
+            {
+                state.settings = self.tenant_admins(name).await?;
+            }
             let mut stored = state.provenance(&key);
             let mut claims = state.claims(&stored);
             if let Some(live) = rules.live
@@ -425,7 +429,8 @@ impl Change<'_> {
     }
 
     async fn confirm_removals(&mut self, source_id: Option<&String>) -> Result<(), PulsarError> {
-        let is_removal = |it: &PolicyFinding| is_pending(it) && it.source.is_none();
+        let is_removal =
+            |it: &PolicyFinding| is_pending(it) && it.source.is_none() && it.remote.is_some();
         let presence = match self.rules.live {
             _ if !self.findings.iter().any(is_removal) => return Ok(()),
             Some(live) => live.presence(source_id).await?,

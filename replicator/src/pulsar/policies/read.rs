@@ -173,19 +173,19 @@ impl Policies {
         if permissions {
             state.add(PERMISSION, &document["auth_policies"]["namespace_auth"]);
             state.add(SUBSCRIPTION_ROLES, &document["auth_policies"]["subscription_auth_roles"]);
-            match permitted(self.admin().get(&tenant_path(name)).await)? {
-                Some(tenant) => {
-                    let roles = tenant["adminRoles"].as_array().into_iter().flatten();
-                    let names =
-                        roles.filter_map(Value::as_str).map(|it| format!("{TENANT_ADMIN}/{it}"));
-                    state.settings.extend(names.map(|name| (name, true.into())));
-                }
-                None => {
-                    drop(state.settings.insert(format!("{UNREADABLE}/{TENANT_ADMIN}"), true.into()))
-                }
-            }
+            state.settings.extend(self.tenant_admins(name).await?);
         }
         Ok(Some(state))
+    }
+
+    /// The settings that a namespace has from its tenant, also before it is created.
+    pub(super) async fn tenant_admins(&self, namespace: &str) -> Result<Settings, PulsarError> {
+        let Some(tenant) = permitted(self.admin().find(&tenant_path(namespace)).await)? else {
+            return Ok([(format!("{UNREADABLE}/{TENANT_ADMIN}"), true.into())].into());
+        };
+        let tenant = tenant.unwrap_or_default();
+        let roles = tenant["adminRoles"].as_array().into_iter().flatten().filter_map(Value::as_str);
+        Ok(roles.map(|role| (format!("{TENANT_ADMIN}/{role}"), true.into())).collect())
     }
 
     async fn document(
