@@ -12,9 +12,7 @@ use super::hazards::{exceeds_retention, retention_field};
 use super::plan::{Claim, Marker, Plan, Presence, doubt, orphaned, plan};
 use super::provenance::Provenance;
 use super::read::State;
-use super::sharing::{
-    Questions, changes_namespace, changes_tenant, hold_shared, leave_tenant_alone,
-};
+use super::sharing::{Questions, changes_namespace, hold_shared};
 use super::table::{
     self, DEFAULT_RETENTION, Kind, RETENTION, SUBSCRIPTION_PROPERTIES, TENANT_ADMIN, UNREADABLE,
     digest, split,
@@ -86,7 +84,7 @@ impl Policies {
         resource: &'a Resource,
         source: &'a Settings,
         rules: &'a Rules<'a>,
-        questions: Questions<'a>,
+        mut questions: Questions<'a>,
     ) -> BoxFuture<'a, Result<Vec<PolicyFinding>, PulsarError>> {
         Box::pin(async move {
             let mut sync = Change {
@@ -128,14 +126,7 @@ impl Policies {
             let steps = Vec::from_iter(steps);
             sync.findings.extend(if exists { sync.review(steps, returning).await? } else { steps });
             sync.confirm_removals(stored.source.as_ref()).await?;
-            if sync.findings.iter().any(changes_tenant) {
-                let others = questions.other_namespaces.await?;
-                for role in sync.findings.iter_mut().filter(|finding| changes_tenant(finding)) {
-                    if !others.is_empty() {
-                        leave_tenant_alone(role, &others);
-                    }
-                }
-            }
+            questions.keep_access_apart(&mut sync.findings).await?;
             let waiting = sync.waiting(stored.waiting.as_ref());
             let is_changed = sync.findings.iter().any(is_pending)
                 || sync.marker != stored.claims

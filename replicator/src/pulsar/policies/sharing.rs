@@ -5,7 +5,7 @@
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 
-use super::table::{TENANT_ADMIN, split};
+use super::table::{self, Kind, TENANT_ADMIN, split};
 use super::{PolicyFinding, PolicyOutcome};
 use crate::pulsar::PulsarError;
 
@@ -22,6 +22,10 @@ pub struct Questions<'a> {
     pub other_topics: Question<'a, Vec<String>>,
     /// The namespaces that keep the tenant's admin roles from being changed.
     pub other_namespaces: Question<'a, Vec<String>>,
+    /// Before a move back, the topics of others that the source's namespace has.
+    pub source_topics: Question<'a, Vec<String>>,
+    /// The same for the namespaces of the source's tenant.
+    pub source_namespaces: Question<'a, Vec<String>>,
     /// An operator has let the namespace's policies apply to other topics too.
     pub is_shared: bool,
 }
@@ -32,28 +36,66 @@ impl Default for Questions<'_> {
             is_switched: ready(Ok(false)).boxed(),
             other_topics: ready(Ok(Vec::new())).boxed(),
             other_namespaces: ready(Ok(Vec::new())).boxed(),
+            source_topics: ready(Ok(Vec::new())).boxed(),
+            source_namespaces: ready(Ok(Vec::new())).boxed(),
             is_shared: false,
         }
     }
 }
 
-pub(super) fn changes_tenant(finding: &PolicyFinding) -> bool {
-    finding.outcome == PolicyOutcome::Pending && split(&finding.setting).0 == TENANT_ADMIN
+impl Questions<'_> {
+    /// Keeps the changes of grants and admin roles that would give one team access to another's topics.
+    pub(super) async fn keep_access_apart(
+        &mut self,
+        findings: &mut [PolicyFinding],
+    ) -> Result<(), PulsarError> {
+        let is_role = |finding: &PolicyFinding| split(&finding.setting).0 == TENANT_ADMIN;
+        let adds = |finding: &PolicyFinding| {
+            finding.source.is_some() && table::kind(&finding.setting) == Kind::Permission
+        };
+        keep(findings, &is_role, &mut self.other_namespaces, "the remote's tenant").await?;
+        keep(
+            findings,
+            &|finding| is_role(finding) && adds(finding),
+            &mut self.source_namespaces,
+            "the source's tenant",
+        )
+        .await?;
+        keep(
+            findings,
+            &|finding| !is_role(finding) && adds(finding),
+            &mut self.source_topics,
+            "the source's namespace",
+        )
+        .await
+    }
+}
+
+/// Leaves the pending changes of one kind alone if the `place` has `others`.
+async fn keep(
+    findings: &mut [PolicyFinding],
+    is_of_kind: &(dyn Fn(&PolicyFinding) -> bool + Sync),
+    others: &mut Question<'_, Vec<String>>,
+    place: &str,
+) -> Result<(), PulsarError> {
+    let is_change =
+        |finding: &PolicyFinding| finding.outcome == PolicyOutcome::Pending && is_of_kind(finding);
+    let others = if findings.iter().any(is_change) { others.await? } else { Vec::new() };
+    for change in findings.iter_mut().filter(|finding| !others.is_empty() && is_change(finding)) {
+        change.outcome = PolicyOutcome::Kept;
+        change.detail = format!(
+            "left alone, because {place} also has {}; if your applications use the role, grant it \
+             their namespace at the remote",
+            list(&others)
+        );
+    }
+    Ok(())
 }
 
 /// Now or at a switch.
 pub(super) fn changes_namespace(finding: &PolicyFinding) -> bool {
     use PolicyOutcome::{Held, Pending, Waiting};
     matches!(finding.outcome, Pending | Waiting | Held)
-}
-
-pub(super) fn leave_tenant_alone(finding: &mut PolicyFinding, namespaces: &[String]) {
-    finding.outcome = PolicyOutcome::Kept;
-    finding.detail = format!(
-        "left alone, because the remote's tenant also has {}; if applications use the role, grant it \
-         their namespace there",
-        list(namespaces)
-    );
 }
 
 /// Marks a change of the remote's `namespace` as held, because it would reach these other topics.

@@ -1,6 +1,7 @@
 //! Carries policies, properties and grants from Pulsar or a backup, to Pulsar or a backup.
 
 mod log;
+mod move_back;
 mod ownership;
 mod release;
 mod source;
@@ -380,7 +381,7 @@ impl<'a> PolicySync<'a> {
 
     fn questions<'b>(&'b self, ownership: &'b Ownership<'b>, pair: &'b Pair) -> Questions<'b> {
         let failed = |error: Error| {
-            let message = format!("cannot tell who else uses the remote's namespace: {error}");
+            let message = format!("cannot tell who else uses the namespace: {error}");
             match error.kind() {
                 ErrorKind::Unreachable => {
                     PulsarError::Server { code: ServerError::ServiceNotReady, message }
@@ -392,6 +393,8 @@ impl<'a> PolicySync<'a> {
             is_switched: self.is_switched(ownership.client, &pair.1).boxed(),
             other_topics: ownership.other_topics(pair).map_err(failed).boxed(),
             other_namespaces: ownership.other_namespaces(&pair.1).map_err(failed).boxed(),
+            source_topics: ownership.others_in_source(&pair.0).map_err(failed).boxed(),
+            source_namespaces: ownership.others_beside_source(&pair.0).map_err(failed).boxed(),
             is_shared: ownership.is_allowed(&pair.1),
         }
     }
