@@ -50,6 +50,7 @@ impl Standby {
             *name != COMPACTION_CURSOR
                 && stats.subscriptions.get(*name).is_some_and(|it| is_carried(name, it))
         });
+        let is_sent = |facts: &Facts<'_>| Provenance::of(facts, sender).is_sent();
         Ok(Some(Self {
             usages: Usages::of(
                 &internals.ledgers,
@@ -63,7 +64,7 @@ impl Standby {
             newest_copy_ms: Box::pin(newest_copy(
                 &topic,
                 &internals.ledgers,
-                sender,
+                &is_sent,
                 &TAIL_ENTRIES,
             ))
             .await,
@@ -122,7 +123,7 @@ async fn is_replicating(
 pub(super) async fn newest_copy(
     topic: &Topic,
     ledgers: &Ledgers,
-    sender: &str,
+    is_copy: &(dyn Fn(&Facts<'_>) -> bool + Sync),
     tails: &[u64],
 ) -> Result<Option<u64>, PulsarError> {
     let (entries, mut end, mut newest) =
@@ -133,7 +134,7 @@ pub(super) async fn newest_copy(
             break;
         }
         let visit = |entry: Scanned, facts: &Facts<'_>| {
-            if Provenance::of(facts, sender).is_sent() {
+            if is_copy(facts) {
                 newest = Some(entry.publish_time_ms);
             }
             ControlFlow::Continue(())

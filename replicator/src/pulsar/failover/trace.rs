@@ -2,9 +2,11 @@
 
 use super::standby::{TAIL_ENTRIES, newest_copy};
 use super::topic::Topic;
+use crate::message::Facts;
 use crate::pulsar::client::admin::found;
 use crate::pulsar::client::ledgers::ORIGIN;
 use crate::pulsar::{PulsarError, PulsarRemote, PulsarSource};
+use crate::verify::Provenance;
 
 /// One partition of a source or a remote.
 pub struct Trace(Topic);
@@ -36,16 +38,21 @@ impl Trace {
         }))
     }
 
-    /// Whether the partition retains entries, and the last ones include no copy from the cluster. If the
-    /// partition `may_be_used` by its applications, more entries are searched.
-    pub async fn has_only_other_entries(
+    /// Whether the last entries include one that may have come from the cluster. `None` if the partition
+    /// retains no entry. If it `may_be_used` by its applications, more entries are searched.
+    pub async fn has_copies(
         &self,
         cluster: &str,
         may_be_used: bool,
-    ) -> Result<bool, PulsarError> {
-        let Some(stats) = found(self.0.internal_stats().await)? else { return Ok(false) };
+    ) -> Result<Option<bool>, PulsarError> {
+        let stats = found(self.0.internal_stats().await)?;
+        let Some(stats) =
+            stats.filter(|stats| stats.ledgers.count(ORIGIN, stats.ledgers.end()) > 0)
+        else {
+            return Ok(None);
+        };
         let tails = if may_be_used { &TAIL_ENTRIES[..] } else { &TAIL_ENTRIES[..2] };
-        Ok(stats.ledgers.count(ORIGIN, stats.ledgers.end()) > 0
-            && Box::pin(newest_copy(&self.0, &stats.ledgers, cluster, tails)).await?.is_none())
+        let is_copy = |facts: &Facts<'_>| Provenance::of(facts, cluster).may_have_passed();
+        Ok(Some(Box::pin(newest_copy(&self.0, &stats.ledgers, &is_copy, tails)).await?.is_some()))
     }
 }

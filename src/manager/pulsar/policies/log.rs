@@ -1,6 +1,6 @@
 //! What the syncs of policies to one remote have found.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use georepl_replicator::pulsar::policies::{PolicyFinding, PolicyOutcome, Recent, Resource};
 use parking_lot::Mutex;
@@ -17,6 +17,8 @@ pub(crate) struct PolicyLog {
     pub(super) syncs: Recent<Pair, Result<(), Error>>,
     /// By namespace, a time at which the remote had one of its topics.
     pub(super) populated: Recent<Pair, Instant>,
+    /// The topics that were found not to be another team's at the remote.
+    pub(super) admitted: Mutex<BTreeSet<Pair>>,
     findings: Mutex<BTreeMap<Pair, Vec<PolicyFinding>>>,
 }
 

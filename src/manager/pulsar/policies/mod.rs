@@ -224,6 +224,7 @@ impl<'a> PolicySync<'a> {
             return self.copy(pair, &Settings::new()).await;
         }
         let sync = async |_| {
+            Retries::run(|| self.refuse_namesake(pair, topic)).await?;
             let mut retries = Retries::default();
             while matches!(pair.0, Resource::Topic(_))
                 && self.writes
@@ -236,6 +237,19 @@ impl<'a> PolicySync<'a> {
             self.copy(pair, &Settings::new()).await
         };
         Box::pin(self.log.syncs.get(pair.clone(), self.since, sync)).await
+    }
+
+    /// A replication asks once for each topic, before it creates or changes that.
+    async fn refuse_namesake(&self, pair: &Pair, topic: &str) -> Result<(), Error> {
+        if let (Resource::Topic(root), Some(client), Some(_)) =
+            (&pair.0, self.remote.pulsar(), self.source.pulsar())
+            && !self.log.admitted.lock().contains(pair)
+        {
+            let ownership = self.ownership(client, self.source.name());
+            ownership.refuse_namesake(&self.pairs(topic)?[0], root).await?;
+            self.log.admitted.lock().insert(pair.clone());
+        }
+        Ok(())
     }
 
     /// The preflight leaves a transient failure to its caller.

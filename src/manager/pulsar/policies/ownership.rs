@@ -12,6 +12,7 @@ use georepl_replicator::pulsar::PulsarRemote;
 use georepl_replicator::pulsar::policies::{Origin, Policies, Resource};
 
 use super::source::PolicySource;
+use super::switched::partitions;
 use super::{Pair, any_topic};
 use crate::error::{Error, ErrorKind};
 use crate::finding::root;
@@ -50,6 +51,8 @@ struct Survey<'a> {
     at_source: BTreeMap<String, Vec<String>>,
     /// Each topic of the plan has a mark, so the entries need not be read.
     is_marked: bool,
+    /// The plan has had the namespace to itself, so it has checked the selected topics.
+    is_known: bool,
 }
 
 impl<'a> Ownership<'a> {
@@ -75,6 +78,7 @@ impl<'a> Ownership<'a> {
                 .at_source(topics.keys().map(|topic| self.remote.names.revert(topic)))
                 .await?,
             is_marked: !is_known || origins.originals(self.cluster).contains(&here.name()),
+            is_known,
         };
         if !is_known && self.source.running().is_none() {
             // An earlier release may have replicated the topics without their policies.
@@ -125,6 +129,63 @@ impl<'a> Ownership<'a> {
         Ok(others)
     }
 
+    /// Fails if the remote has another team's topic of a selected topic's name. It would get the copies and
+    /// the grants.
+    pub(super) async fn refuse_namesake(&self, namespace: &Pair, topic: &str) -> Result<(), Error> {
+        let ((here, there), copy) = (namespace, self.remote.topic_name(topic));
+        let origins = Origins::read(&Policies::of_remote(self.client), there).await?;
+        if self.is_allowed(there) || origins.knows(Origin::new(self.cluster, here, there)) {
+            return Ok(());
+        }
+        let partitions = partitions(self.client, &Resource::Topic(copy.clone())).await?;
+        if !self.is_namesake(topic, &partitions.into_iter().collect()).await? {
+            return Ok(());
+        }
+        Err(Error::other(format!(
+            "the remote's {copy} has messages of its own, and may be another team's; give {topic} another \
+             name with --map, or merge the two topics with --shared-namespace {} (in a configuration: \
+             shared_namespaces)",
+            there.name()
+        )))
+    }
+
+    /// Whether the remote's topic has messages, and neither cluster shows any link to the selected `original`.
+    /// A restore refuses such a topic itself.
+    async fn is_namesake(
+        &self,
+        original: &str,
+        partitions: &BTreeSet<String>,
+    ) -> Result<bool, Error> {
+        let Some((running, source)) = self.source.running().zip(self.source.pulsar()) else {
+            return Ok(false);
+        };
+        let (remote, copy) =
+            (self.remote.name(), Resource::Topic(self.remote.topic_name(original)));
+        if partitions.is_empty()
+            || !Origins::read(&Policies::of_remote(self.client), &copy)
+                .await?
+                .originals(self.cluster)
+                .is_empty()
+        {
+            return Ok(false);
+        }
+        let mut has_messages = false;
+        for partition in partitions {
+            let (trace, here) =
+                (Trace::at_remote(self.client, partition), self.remote.names.revert(partition));
+            let Some(has_copies) = trace.has_copies(self.cluster, true).await? else { continue };
+            if has_copies
+                || trace.moved_from(self.cluster).await?.is_some()
+                || running.original((&here, remote)).await?.is_some()
+                || Trace::at_source(source, &here).has_copies(remote, true).await? == Some(true)
+            {
+                return Ok(false);
+            }
+            has_messages = true;
+        }
+        Ok(has_messages)
+    }
+
     /// Whether the operator has let the plan change a namespace that has other topics.
     pub(super) fn is_allowed(&self, namespace: &Resource) -> bool {
         self.remote.carry.shared_namespaces.contains(namespace.name())
@@ -168,7 +229,7 @@ impl<'a> Ownership<'a> {
             survey.at_source.get(&original).filter(|_| self.remote.topic_name(&original) == topic);
         if originals.into_iter().flatten().any(|partition| self.remote.selected.contains(partition))
         {
-            return Ok(true);
+            return Ok(survey.is_known || !self.is_namesake(&original, partitions).await?);
         }
         if !topic.starts_with("persistent://") {
             return Ok(false);
@@ -195,7 +256,7 @@ impl<'a> Ownership<'a> {
         for partition in partitions {
             let (trace, is_failover) =
                 (Trace::at_remote(self.client, partition), self.source.running().is_none());
-            if trace.has_only_other_entries(self.cluster, is_failover).await? {
+            if trace.has_copies(self.cluster, is_failover).await? == Some(false) {
                 return Ok(false);
             }
         }
