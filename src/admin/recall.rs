@@ -94,6 +94,9 @@ async fn stored(admin: &Admin, partition: &str, remote: &str) -> Result<Option<S
     let options = admin.source().run_options((partition, remote)).await?;
     let (there, rename, carry) = match options {
         Some(RunOptions { topic: Some(there), rename, carry, .. }) => (there, rename, Some(carry)),
+        _ if let Some(there) = admin.source().moved_to((partition, remote)).await? => {
+            (there, None, Some(Carry::default()))
+        }
         _ if let Some(there) = admin.source().original((partition, remote)).await? => {
             (there, None, None)
         }

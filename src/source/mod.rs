@@ -132,6 +132,11 @@ pub(crate) trait TopicSource: Send + Sync {
         Ok(None)
     }
 
+    /// The other name that the topic has had at the remote since its GO.
+    async fn moved_to(&self, _link: Link<'_>) -> Result<Option<String>, Error> {
+        Ok(None)
+    }
+
     /// When the first entry of a backlog was published, unless the topic's record shows that.
     async fn oldest_ms(&self, _link: Link<'_>) -> Option<u64> {
         None

@@ -186,6 +186,13 @@ impl TopicSource for ClusterSource {
         Ok(Trace::at_source(&self.0, topic).moved_from(remote).await?.map(|moved| moved.topic))
     }
 
+    async fn moved_to(&self, (topic, remote): Link<'_>) -> Result<Option<String>, Error> {
+        let root = crate::finding::root(topic);
+        let origins =
+            Origins::read(&Policies::of_source(&self.0), &Resource::Topic(root.into())).await?;
+        Ok(origins.moved_to(remote).map(|name| format!("{name}{}", &topic[root.len()..])))
+    }
+
     async fn oldest_ms(&self, (topic, remote): Link<'_>) -> Option<u64> {
         let (_, anchor) = anchor_of(&self.0, topic, remote).await.ok()?;
         Box::pin(self.0.oldest_ms(topic, &self.0.anchor_name(remote), anchor.place)).await

@@ -12,11 +12,15 @@ use crate::pulsar::PulsarError;
 use crate::pulsar::client::admin::permitted;
 use crate::pulsar::source::listing::is_system_topic;
 
+/// The remote's name follows it.
+const MOVED_TO: &str = "georepl.moved-to.";
+
 /// The records in the properties of one namespace or topic.
 pub struct Origins {
     resource: Resource,
     /// By the property's key.
     records: BTreeMap<String, Provenance>,
+    properties: Value,
 }
 
 impl Origins {
@@ -26,8 +30,9 @@ impl Origins {
         let parse = |(key, value): (&String, &Value)| {
             Some((key.clone(), serde_json::from_str(value.as_str()?).ok()?))
         };
-        let records = entries(&properties.unwrap_or_default()).filter_map(parse).collect();
-        Ok(Self { resource: resource.clone(), records })
+        let properties = properties.unwrap_or_default();
+        let records = entries(&properties).filter_map(parse).collect();
+        Ok(Self { resource: resource.clone(), records, properties })
     }
 
     fn record(&self, origin: Origin<'_>) -> Option<&Provenance> {
@@ -57,6 +62,25 @@ impl Origins {
             record.original.as_deref().filter(|original| is_from_cluster(key, original))
         });
         named.collect()
+    }
+
+    /// The other name that a source's topic has had in the remote since its GO.
+    pub fn moved_to(&self, remote: &str) -> Option<&str> {
+        self.properties[format!("{MOVED_TO}{remote}")].as_str()
+    }
+
+    /// Stores [`moved_to`](Self::moved_to), because the clean-up deletes the mapping with the anchor.
+    pub async fn store_moved_to(
+        policies: &Policies,
+        topic: &str,
+        remote: &str,
+        name: &str,
+    ) -> Result<(), PulsarError> {
+        let admin = policies.admin();
+        if admin.sets_topic_properties().await? {
+            admin.set_property(topic, &format!("{MOVED_TO}{remote}"), name).await?;
+        }
+        Ok(())
     }
 
     /// Records a topic's original, for a replication that copies no policies. It does nothing if the

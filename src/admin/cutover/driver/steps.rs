@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use georepl_replicator::pulsar::__private::{
-    Activity, CutoverSync, Purpose, Reading, Readings, Tables, Tail,
+    Activity, CutoverSync, Origins, Purpose, Reading, Readings, Tables, Tail,
 };
-use georepl_replicator::pulsar::Threat;
 use georepl_replicator::pulsar::failover::{Compaction, Positions, Subscriptions};
 use georepl_replicator::pulsar::policies::Policies;
 use georepl_replicator::pulsar::source::{AnchorState, Begin, CursorError};
+use georepl_replicator::pulsar::{Threat, partition_of};
 
 use super::super::facts::{Anchor, Exclusion, Facts, RemoteSurvey, Replication, Risks, Survey};
 use super::super::mode::{Mode, Phase, Scope};
@@ -20,6 +20,7 @@ use super::super::step::Check::Done;
 use super::super::step::Step;
 use super::run::{Progress, Run};
 use crate::error::{Error, ErrorKind};
+use crate::finding::root;
 use crate::manager::Retries;
 use crate::manager::pulsar::{Handover, HandoverPlan, PolicySync};
 use crate::source::RunOptions;
@@ -369,6 +370,19 @@ impl Partition<'_, '_> {
         let last = facts.rechecks().last().expect("the source was checked again");
         let is_early = run.request.scope == Scope::Consumers;
         run.sync(facts).record_go(settlement, &last.usage, is_early).await?;
+        let (topic, there) = (root(&facts.topic), root(&facts.remote_topic));
+        if topic != there
+            && partition_of(&facts.topic).is_none_or(|(_, index)| index == 0)
+            && let Err(error) = Box::pin(Origins::store_moved_to(
+                &Policies::of_source(run.source),
+                topic,
+                run.remote.name(),
+                there,
+            ))
+            .await
+        {
+            tracing::warn!(target: NOTICES, topic, "after the clean-up, commands need --map again: {error}");
+        }
         let go = Activity::at_go(last.usage.values().copied());
         let is_unattended = facts.anchor().is_some_and(|it| !it.is_running);
         if is_unattended
