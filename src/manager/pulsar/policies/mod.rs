@@ -166,6 +166,15 @@ impl<'a> PolicySync<'a> {
         refused.map_or(Ok(()), |it| Err(failure(&it)))
     }
 
+    /// Why the last sync has left a topic's namespace without its policies, if other topics share that.
+    pub(super) fn shared_namespace(&self, topic: &str) -> Option<String> {
+        let findings = self.log.of(&self.pairs(topic).ok()?[0]);
+        findings
+            .iter()
+            .find(|finding| !finding.shared_with.is_empty())
+            .map(|finding| format!("the policies of {}: {}", finding.resource, finding.detail))
+    }
+
     /// As [`require`](Self::require), with each failure as a finding.
     pub(crate) async fn examine(&self, topic: &str) {
         match self.pairs(topic) {

@@ -18,9 +18,10 @@ use crate::manager::remote::Remote;
 
 const CONCURRENT_RESOURCES: usize = 16;
 const NOT_STORED: &str = "unknown, so set the TTL, the backlog quotas and the rate limits at the remote yourself; \
-    the replication lacks --policies, has left a shared namespace alone, or is older than 0.1.4; \
-    upgrade an older one before the source returns, \
+    the replication lacks --policies, or is older than 0.1.4; upgrade such a one before the source returns, \
     because it can ignore the failover and empty the remote's backlogs";
+const SHARED: &str = "never copied, because the remote's namespace also has other topics; the applications \
+    lack the grants and the policies of the source's namespace, so set those on each of their topics";
 
 impl<'a> PolicySync<'a> {
     /// For a source that is gone. The `standbys` are its partitions that stay there.
@@ -150,7 +151,10 @@ impl<'a> PolicySync<'a> {
             (None, Resource::Namespace(_)) if has_topics => {
                 let mut unknown =
                     PolicyFinding::new(&pair.0, "policies", PolicyOutcome::Unsupported);
-                unknown.detail = NOT_STORED.into();
+                let ownership = self.ownership(self.client()?, self.source.name());
+                let occupants = Retries::run(|| ownership.occupants(pair, 1)).await?;
+                let is_shared = occupants.is_certain && !occupants.others.is_empty();
+                unknown.detail = if is_shared { SHARED } else { NOT_STORED }.into();
                 self.log.record(pair, self.remote.name(), vec![unknown]);
             }
             _ => {}

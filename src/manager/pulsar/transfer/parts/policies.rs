@@ -79,15 +79,19 @@ pub(crate) async fn restore(job: &Job, region: &Region) -> Result<(), Error> {
 
 /// Records a refusal with the anchor, because the entries keep flowing.
 async fn sync(job: &Job, cursor: &PulsarCursor, since: Instant) -> Result<(), Error> {
-    let result = match policy_sync(job, since) {
-        Some(sync) => Box::pin(sync.require(job.topic())).await,
+    let (result, shared) = match policy_sync(job, since) {
+        Some(sync) => {
+            (Box::pin(sync.require(job.topic())).await, sync.shared_namespace(job.topic()))
+        }
         // A run that leaves the policies out has not resolved their failure.
         None if job.options.until_drained => return Ok(()),
-        None => Ok(()),
+        None => (Ok(()), None),
     };
     let failure = result.as_ref().err();
     if failure.is_none_or(|it| it.kind() != ErrorKind::Unreachable) {
-        let problem = failure.map(|error| cut(&error.to_string()).to_owned());
+        // A standby without its grants is not ready. A single run has its report for that.
+        let shared = shared.filter(|_| !job.options.until_drained);
+        let problem = failure.map(Error::to_string).or(shared).map(|why| cut(&why).to_owned());
         Notes::update(cursor, |notes| notes.policy_problem = problem).await?;
     }
     result
