@@ -48,7 +48,8 @@ pub(crate) async fn compare_options(job: &Job, cursor: &dyn LogSource) -> Result
         stored.carry.policies = remote.carry.policies || (keeps && stored.carry.policies);
         stored.carry.permissions = (remote.carry.policies && remote.carry.permissions)
             || (keeps && stored.carry.permissions);
-        stored.carry.shared_namespaces.retain(|_| keeps);
+        // Any run that copies the policies without the consent withdraws it.
+        stored.carry.shared_namespaces.retain(|_| keeps && !remote.carry.policies);
         stored.carry.shared_namespaces.extend(remote.carry.shared_namespaces.iter().cloned());
     }
     note_dropped(job, &earlier, &mut stored);
