@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use georepl::manager::{Options, Pattern, Rule, Rules};
 use georepl::{Error, Region};
 
-use crate::config::file::{Config, RemoteTable};
+use crate::config::file::{Config, RemoteTable, is_name};
 use crate::config::plan::{Invalid, Plan};
 use crate::config::{self, Location};
 use crate::control::{Owner, Target};
@@ -85,26 +85,13 @@ pub(super) fn check(config: &Config) -> Result<(), Error> {
         if !rule.except.0.iter().all(is_pattern) {
             return error("except", pattern.to_owned());
         }
-        if rule.to.0.is_empty() {
-            return error("to", "expected the name of at least one remote".to_owned());
-        }
-        match rule.to.0.iter().find(|name| !config.remotes.contains_key(*name)) {
-            Some(name) if is_name(name) => {
-                return error("to", format!("unknown remote {name}; add a [remote.{name}] table"));
-            }
-            Some(_) => return error("to", "expected the NAME of a [remote.NAME] table".to_owned()),
-            None => {}
-        }
     }
+    config.check_rule_targets()?;
     for (name, plan) in config.plans() {
         let invalid = |Invalid { field, why }| config.error(&field.key(name), why);
         plan.validate(&config.region.0).map_err(invalid)?;
     }
     Ok(())
-}
-
-fn is_name(name: &str) -> bool {
-    !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "-:._".contains(c))
 }
 
 fn check_remote(config: &Config, name: &str, table: &RemoteTable) -> Result<(), Error> {

@@ -9,7 +9,7 @@ use georepl::manager::Rename;
 use georepl::{Error, Region};
 
 use super::selection::{self, Given};
-use crate::config::file::{Damage, Salvaged};
+use crate::config::file::{Config, Damage, Salvaged};
 use crate::config::plan::Plan;
 use crate::config::{Location, Remote};
 use crate::control::say;
@@ -199,12 +199,13 @@ struct File {
 impl File {
     fn read(path: PathBuf, command: &str) -> Result<Self, Error> {
         let salvaged = Salvaged::read(&path)?;
-        match (&salvaged.error, command) {
-            // It does not need the daemon, and a mistyped key would change what it sends.
-            (Some(error), "replicate") => return Err(error.clone()),
-            // The daemon must learn of a failed reload, for its log and its metric.
-            (None, _) | (_, "reload") => {}
-            (Some(error), _) => say(format_args!("warning: {error}")),
+        // It does not need the daemon, and a mistyped key would change what it sends.
+        if command == "replicate" {
+            Config::read(&path)?;
+        }
+        // The daemon must learn of a failed reload, for its log and its metric.
+        if let Some(error) = salvaged.error.as_ref().filter(|_| command != "reload") {
+            say(format_args!("warning: {error}"));
         }
         Ok(Self { path, salvaged })
     }

@@ -16,6 +16,7 @@ use georepl::manager::{Shard, Start};
 use serde::Deserialize;
 
 use self::document::Document;
+pub(crate) use self::plans::is_name;
 pub(crate) use self::salvage::{Damage, Salvaged};
 pub(crate) use self::values::{ByteRate, FromText, Limit, List, Size, Text};
 use super::{BookieAddress, Location, Reading, Reference, Remote};

@@ -3,6 +3,7 @@
 use std::num::{NonZeroU32, NonZeroU64};
 
 use georepl::__private::Carry;
+use georepl::Error;
 use georepl::manager::{Rate, Start};
 
 use super::values::{ByteRate, List, Text};
@@ -23,6 +24,22 @@ impl Config {
     /// Each rule, with the names of its remotes.
     pub(crate) fn numbered_rules(&self) -> impl Iterator<Item = (Rule, &[String])> {
         (1..).zip(&self.rules).map(|(number, table)| (rule(number, table), &table.to.0[..]))
+    }
+
+    /// A rule for an unknown remote belongs to no plan, so its topics would be left out.
+    pub(crate) fn check_rule_targets(&self) -> Result<(), Error> {
+        for (rule, remotes) in self.numbered_rules() {
+            let why = match remotes.iter().find(|name| !self.remotes.contains_key(*name)) {
+                Some(name) if is_name(name) => {
+                    format!("unknown remote {name}; add a [remote.{name}] table")
+                }
+                Some(_) => "expected the NAME of a [remote.NAME] table".into(),
+                None if remotes.is_empty() => "expected the name of at least one remote".into(),
+                None => continue,
+            };
+            return Err(self.error(&format!("rule[{}].to", rule.number), why));
+        }
+        Ok(())
     }
 
     fn plan_of(&self, name: &str, table: &RemoteTable) -> Plan {
@@ -51,6 +68,11 @@ impl Config {
             },
         }
     }
+}
+
+/// Whether a cluster can have this name.
+pub(crate) fn is_name(name: &str) -> bool {
+    !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "-:._".contains(c))
 }
 
 fn rule(number: usize, table: &RuleTable) -> Rule {

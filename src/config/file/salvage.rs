@@ -35,7 +35,11 @@ impl Salvaged {
     /// Fails unless the line with the region is valid.
     pub(crate) fn read(path: &Path) -> Result<Self, Error> {
         match Config::read(path) {
-            Ok(config) => Ok(Self { config, error: None, damage: Damage::default() }),
+            Ok(config) => {
+                let error = config.check_rule_targets().err();
+                let damage = error.as_ref().map_or(Damage::Elsewhere, |_| Damage::Tables);
+                Ok(Self { config, error, damage })
+            }
             Err(error) => {
                 let salvaged = salvage(path, &std::fs::read(path).unwrap_or_default());
                 let (config, damage) = salvaged.ok_or_else(|| error.clone())?;

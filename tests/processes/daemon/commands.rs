@@ -178,6 +178,8 @@ fn commands_take_the_rules_topics_and_the_only_remote_in_spite_of_a_mistake_else
     west.stop("TERM");
     fs::write(&file, valid.replace("except", "exept")).unwrap();
     assert!(output(&mut site.configured("remote remove --yes"), 2).contains("rule[1].exept"));
+    fs::write(&file, valid.replacen("to = 'east'", "to = 'eats'", 1)).unwrap();
+    assert!(output(&mut site.configured("verify --to east"), 2).contains("unknown remote eats"));
     fs::write(&file, valid).unwrap();
     output(&mut site.configured("replicate --to east private"), 0);
     assert_eq!(named("remote remove --yes"), ["orders", "orders-eu"]);
