@@ -1,12 +1,12 @@
 //! Calls a GO or a failover off. It changes nothing unless every partition allows that.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::FutureExt;
-use georepl_replicator::pulsar::__private::{Objection, Records, Stage, UndoPlan};
+use georepl_replicator::pulsar::__private::{Objection, Records, Stage, Trace, UndoPlan};
 use georepl_replicator::pulsar::failover::Subscriptions;
-use georepl_replicator::pulsar::policies::PolicyFinding;
+use georepl_replicator::pulsar::policies::{Policies, PolicyFinding, Resource};
 use georepl_replicator::pulsar::{PulsarRemote, PulsarSource};
 use serde::{Deserialize, Serialize};
 
@@ -35,6 +35,21 @@ pub struct UndoReport {
     pub policies: Vec<PolicyFinding>,
     /// By partition.
     pub warnings: BTreeMap<String, Vec<String>>,
+}
+
+impl UndoReport {
+    fn object(
+        &mut self,
+        topic: &str,
+        objections: Vec<(Option<String>, Objection)>,
+        accepted: &[Reason],
+    ) {
+        for (subscription, objection) in objections {
+            let blocker = blocker(topic, &objection);
+            let accepted = accepted.contains(&blocker.reason);
+            self.blockers.push(Blocker { subscription, accepted, ..blocker });
+        }
+    }
 }
 
 struct Undo<'a> {
@@ -88,14 +103,21 @@ impl Undo<'_> {
         {
             let (plan, warnings) =
                 planned.map_err(|it| it.context(&format!("cannot examine {topic}")))?;
-            for (subscription, objection) in plan.objections {
-                let blocker = blocker(topic, &objection);
-                let accepted = options.accept.contains(&blocker.reason);
-                report.blockers.push(Blocker { subscription, accepted, ..blocker });
-            }
+            report.object(topic, plan.objections, &options.accept);
             report.partitions.extend(plan.has_moves.then(|| topic.clone()));
             report.warnings.extend((!warnings.is_empty()).then(|| (topic.clone(), warnings)));
             subscriptions.insert(topic.clone(), plan.subscriptions);
+        }
+        let deleted = if options.consumers_only {
+            Vec::new()
+        } else {
+            Retries::run(|| self.deleted(partitions)).await?
+        };
+        for topic in &deleted {
+            let (records, positions) = (self.records(topic), BTreeMap::new().into());
+            let plan = Retries::run(|| records.plan_undo(self.stage, &positions)).await?;
+            report.object(topic, plan.objections, &options.accept);
+            report.partitions.extend(plan.has_moves.then(|| topic.clone()));
         }
         report.undone = report.blockers.iter().all(|it| it.accepted);
         if !report.undone {
@@ -123,8 +145,36 @@ impl Undo<'_> {
                 .await?
                 .into_iter()
                 .collect::<Result<(), _>>()?;
+            for records in deleted.iter().map(|topic| self.records(topic)) {
+                Retries::run(|| records.undo(self.stage)).await?;
+            }
         }
         Ok(report)
+    }
+
+    /// The selected partitions that have failed over, and that the source has deleted. Their records would
+    /// keep the policies of their namespaces from following the source again.
+    async fn deleted(&self, existing: &[String]) -> Result<Vec<String>, Error> {
+        let copies =
+            BTreeSet::from_iter(existing.iter().map(|topic| self.remote.topic_name(topic)));
+        let namespaces =
+            copies.iter().filter_map(|copy| Resource::Topic(copy.clone()).namespace().ok());
+        let mut deleted = Vec::new();
+        for namespace in BTreeSet::from_iter(namespaces) {
+            for there in Policies::of_remote(self.client).partitions(&namespace).await? {
+                let topic = self.remote.names.revert(&there);
+                if !copies.contains(&there)
+                    && self.remote.topic_name(&topic) == there
+                    && self.admin.patterns.iter().any(|pattern| pattern.matches(&topic))
+                    && let Some(moved) =
+                        Trace::at_remote(self.client, &there).moved_from(self.source.name()).await?
+                    && moved.is_failover
+                {
+                    deleted.push(topic);
+                }
+            }
+        }
+        Ok(deleted)
     }
 
     fn records(&self, topic: &str) -> Records {

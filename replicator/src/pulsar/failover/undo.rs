@@ -14,7 +14,7 @@ use super::records::Records;
 use super::subscriptions::Positions;
 use crate::message::Facts;
 use crate::pulsar::PulsarError;
-use crate::pulsar::client::admin::{InternalStats, TopicStats};
+use crate::pulsar::client::admin::{InternalStats, TopicStats, found};
 use crate::pulsar::client::ledgers::Ledgers;
 
 /// What speaks against an undo. All but the last two are about the remote.
@@ -81,8 +81,9 @@ impl Records {
                 Some(then) => self.find_published(then.end.place(), &internals.ledgers).await?,
                 None => Some(Objection::Hidden),
             };
+            let at_source = found(self.source.internal_stats().await)?;
             let terminated =
-                self.source.internal_stats().await?.is_terminated.then_some(Objection::Terminated);
+                at_source.filter(|stats| stats.is_terminated).map(|_| Objection::Terminated);
             let found =
                 producers.into_iter().map(Objection::Producer).chain(published).chain(terminated);
             plan.objections.extend(found.map(|it| (None, it)));
