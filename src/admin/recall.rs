@@ -39,6 +39,8 @@ struct Stored {
     rename: Option<Rename>,
     /// `None` if the topic has only come from the remote.
     carry: Option<Carry>,
+    /// It has come from the remote without its applications, as a restore beside the real topic does.
+    is_only_copied: bool,
 }
 
 /// Reads what the replications of these partitions to a remote have stored.
@@ -63,6 +65,9 @@ pub fn recall<'a>(
                 // The command itself reports such a topic.
                 Err(_) => {}
             }
+        }
+        if !found.iter().all(|stored| stored.is_only_copied) {
+            found.retain(|stored| !stored.is_only_copied);
         }
         let warning = failures.first().map(|error| {
             format!(
@@ -91,19 +96,26 @@ fn sample(partitions: &[String], is_region: bool) -> Vec<String> {
 }
 
 async fn stored(admin: &Admin, partition: &str, remote: &str) -> Result<Option<Stored>, Error> {
-    let options = admin.source().run_options((partition, remote)).await?;
-    let (there, rename, carry) = match options {
-        Some(RunOptions { topic: Some(there), rename, carry, .. }) => (there, rename, Some(carry)),
-        _ if let Some(there) = admin.source().moved_to((partition, remote)).await? => {
-            (there, None, Some(Carry::default()))
-        }
-        _ if let Some(there) = admin.source().original((partition, remote)).await? => {
-            (there, None, None)
-        }
-        _ => return Ok(None),
+    let (source, link) = (admin.source(), (partition, remote));
+    let with = |there| Stored {
+        topic: partition.into(),
+        there,
+        rename: None,
+        carry: None,
+        is_only_copied: false,
     };
-    let rename = rename.and_then(|text| text.parse().ok());
-    Ok(Some(Stored { topic: partition.into(), there, rename, carry }))
+    if let Some(RunOptions { topic: Some(there), rename, carry, .. }) =
+        source.run_options(link).await?
+    {
+        let rename = rename.and_then(|text| text.parse().ok());
+        return Ok(Some(Stored { rename, carry: Some(carry), ..with(there) }));
+    }
+    if let Some(there) = source.moved_to(link).await? {
+        return Ok(Some(Stored { carry: Some(Carry::default()), ..with(there) }));
+    }
+    let original = source.original(link).await?;
+    Ok(original
+        .map(|original| Stored { is_only_copied: !original.has_moved, ..with(original.topic) }))
 }
 
 impl Stored {
@@ -170,6 +182,7 @@ mod tests {
             there: format!("persistent://{there}"),
             rename: rename.map(|text| text.parse().unwrap()),
             carry: Some(Carry::default()),
+            is_only_copied: false,
         });
         let repeated =
             complete(&NameMap::new(["given=h".parse().unwrap()]).unwrap(), &stored).repeated;

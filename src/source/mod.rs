@@ -50,6 +50,13 @@ pub(crate) enum Depth {
     Everything,
 }
 
+/// A topic of the remote, of which the source has a copy.
+pub(crate) struct Original {
+    pub(crate) topic: String,
+    /// A GO or a failover has moved its applications to the copy.
+    pub(crate) has_moved: bool,
+}
+
 /// What `verify` needs to know of a replication.
 #[derive(Default)]
 pub(crate) struct Replicated {
@@ -128,7 +135,7 @@ pub(crate) trait TopicSource: Send + Sync {
     }
 
     /// The remote's topic of which this one is a copy, as far as the source has recorded that.
-    async fn original(&self, _link: Link<'_>) -> Result<Option<String>, Error> {
+    async fn original(&self, _link: Link<'_>) -> Result<Option<Original>, Error> {
         Ok(None)
     }
 

@@ -176,14 +176,16 @@ impl TopicSource for ClusterSource {
         Ok(TopicRecord { state, entries, bytes, replications, warning, ..TopicRecord::default() })
     }
 
-    async fn original(&self, (topic, remote): Link<'_>) -> Result<Option<String>, Error> {
-        let (root, policies) = (crate::finding::root(topic), Policies::of_source(&self.0));
-        let origins = Origins::read(&policies, &Resource::Topic(root.into())).await?;
-        if let Some(original) = origins.originals(remote).first() {
-            return Ok(Some(format!("{original}{}", &topic[root.len()..])));
-        }
+    async fn original(&self, (topic, remote): Link<'_>) -> Result<Option<super::Original>, Error> {
+        let root = crate::finding::root(topic);
+        let origins =
+            Origins::read(&Policies::of_source(&self.0), &Resource::Topic(root.into())).await?;
+        let marked =
+            origins.originals(remote).first().map(|name| format!("{name}{}", &topic[root.len()..]));
+        let moved = Trace::at_source(&self.0, topic).moved_from(remote).await?;
+        let has_moved = moved.is_some();
         // An earlier release has not marked the topic.
-        Ok(Trace::at_source(&self.0, topic).moved_from(remote).await?.map(|moved| moved.topic))
+        Ok(marked.or_else(|| Some(moved?.topic)).map(|topic| super::Original { topic, has_moved }))
     }
 
     async fn moved_to(&self, (topic, remote): Link<'_>) -> Result<Option<String>, Error> {

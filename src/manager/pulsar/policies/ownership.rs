@@ -293,7 +293,10 @@ impl<'a> Ownership<'a> {
         };
         Ok(match stored {
             Some(options) => options.topic.is_none_or(|name| name == there),
-            None => source.original((partition, remote)).await? == Some(there),
+            None => source
+                .original((partition, remote))
+                .await?
+                .is_some_and(|original| original.topic == there),
         })
     }
 
