@@ -51,7 +51,10 @@ fn replay_migration(release: &str) {
 fn remove_ledger_order_warnings(report: &mut Value) {
     let partitions = report.get_mut("partitions").and_then(Value::as_array_mut);
     for partition in partitions.into_iter().flatten() {
-        let warnings = partition["warnings"].as_array_mut().unwrap();
+        // An undo lists only the names.
+        let Some(warnings) = partition.get_mut("warnings").and_then(Value::as_array_mut) else {
+            continue;
+        };
         warnings.retain(|it| !it.as_str().unwrap().contains("ledger IDs are lower"));
     }
 }
