@@ -48,7 +48,7 @@ impl Phrase {
             Self::InvalidSchema => &["invalid schema definition"],
             Self::InvalidSubscriptionName => &["subscription only contains"],
             Self::NamespaceOfOtherCluster => &["namespace missing local cluster name"],
-            Self::NoNamespace => &["Tenant or namespace or topic does not exist"],
+            Self::NoNamespace => &["tenant or namespace or topic does not exist"],
             Self::NoSubscription => &["subscription does not exist"],
             Self::Partition => &["partition"],
             Self::ReservedSubscriptionName => &["reserved subscription name"],

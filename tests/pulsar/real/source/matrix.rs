@@ -254,6 +254,16 @@ fn from_3_0_to_4_0_in_one_stage() {
         migration.start_consumer("east", name);
         migration.assert_exact("east", name);
     }
+
+    // West lacks the tenant into which the next topic is mapped.
+    let route = &migration.route;
+    let mut tenant = route.show("east", &format!("tenants/{}", route.tenant()), "");
+    tenant["allowedClusters"] = ["east"].into();
+    route.set("east", "tenants/store", &format!("PUT  {tenant}"));
+    route.set("east", "namespaces/store/europe", r#"PUT  {"replication_clusters":["east"]}"#);
+    let topic = format!("persistent://{}/mapped", route.namespace);
+    route.admin(format!("partitioned {topic} 2"));
+    route.replicate(&format!("{topic} --map {}=store/europe", route.namespace), 0);
 }
 
 #[test]
