@@ -416,8 +416,8 @@ impl<'a> PolicySync<'a> {
             is_switched: self.is_switched(ownership.client, &pair.1).boxed(),
             other_topics: ownership.other_topics(pair).map_err(failed).boxed(),
             other_namespaces: ownership.other_namespaces(&pair.1).map_err(failed).boxed(),
-            source_topics: ownership.others_in_source(&pair.0).map_err(failed).boxed(),
-            source_namespaces: ownership.others_beside_source(&pair.0).map_err(failed).boxed(),
+            source_topics: ownership.others_in_source(pair).map_err(failed).boxed(),
+            source_namespaces: ownership.others_beside_source(pair).map_err(failed).boxed(),
             is_shared: ownership.is_allowed(&pair.1),
         }
     }

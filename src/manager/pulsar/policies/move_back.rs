@@ -3,92 +3,79 @@
 //! The plan may have moved into their tenant or their namespace. Their roles are then among the source's, and
 //! must not become administrators or readers in the cluster to which the applications return.
 
-use futures::{StreamExt, TryStreamExt, stream};
-use georepl_replicator::pulsar::__private::{NAMED_MAX, Origins, topics_in};
+use futures::{StreamExt, TryStreamExt, future, stream};
+use georepl_replicator::pulsar::__private::{NAMED_MAX, Origins, Trace, topics_in};
 use georepl_replicator::pulsar::PulsarSource;
 use georepl_replicator::pulsar::policies::{Origin, Policies, Resource};
 
-use super::any_topic;
 use super::ownership::Ownership;
+use super::{Pair, any_topic};
 use crate::error::Error;
 
-const CONCURRENT_TOPICS: usize = 8;
+const CONCURRENT_PARTITIONS: usize = 8;
 
 impl Ownership<'_> {
-    /// The topics of a namespace that have not come from the remote and are not selected. It finds none
-    /// unless another topic has come from there.
+    /// The unselected topics of a namespace that an operator has shared with the plan on its way there.
     pub(super) async fn others_in_source(
         &self,
-        namespace: &Resource,
+        (here, there): &Pair,
     ) -> Result<Vec<String>, Error> {
-        let (Some(source), Resource::Namespace(name)) = (self.source.pulsar(), namespace) else {
+        let (Some(source), Resource::Namespace(name)) = (self.source.pulsar(), here) else {
             return Ok(Vec::new());
         };
-        let (arrived, mut others) = self.divide(source, name).await?;
-        others.retain(|topic| arrived > 0 && !self.remote.selected.contains(topic));
-        others.truncate(NAMED_MAX);
-        Ok(others)
+        let policies = Policies::of_source(source);
+        if !Origins::read(&policies, here).await?.is_shared(Origin::new(
+            self.remote.name(),
+            there,
+            here,
+        )) {
+            return Ok(Vec::new());
+        }
+        let topics = topics_in(&policies, name).await?.into_keys();
+        Ok(topics.filter(|topic| !self.remote.selected.contains(topic)).take(NAMED_MAX).collect())
     }
 
-    /// The same for the other namespaces of its tenant.
-    pub(super) async fn others_beside_source(
-        &self,
-        namespace: &Resource,
-    ) -> Result<Vec<String>, Error> {
-        let Some(source) = self.source.pulsar() else { return Ok(Vec::new()) };
-        let mut others = Vec::new();
-        if !self.has_arrived(source, namespace.name()).await? {
+    /// If a namespace has come from the remote: the unselected ones of its tenant that have not, and its
+    /// own [other topics](Self::others_in_source).
+    pub(super) async fn others_beside_source(&self, pair: &Pair) -> Result<Vec<String>, Error> {
+        let (Some(source), own) = (self.source.pulsar(), pair.0.name()) else {
+            return Ok(Vec::new());
+        };
+        let mut others = self.others_in_source(pair).await?;
+        let tenant = own.split('/').next().unwrap_or_default();
+        let mut unselected = Policies::of_source(source).namespaces(tenant).await?;
+        unselected.retain(|name| name != own && !self.remote.selected.contains(&any_topic(name)));
+        if unselected.is_empty() || !self.has_arrived(source, own).await? {
             return Ok(others);
         }
-        let tenant = namespace.name().split('/').next().unwrap_or_default();
-        for name in Policies::of_source(source).namespaces(tenant).await? {
-            if others.len() < NAMED_MAX
-                && name != namespace.name()
-                && !self.remote.selected.contains(&any_topic(&name))
-                && !self.has_arrived(source, &name).await?
-            {
+        unselected.sort();
+        for name in unselected {
+            if others.len() < NAMED_MAX && !self.has_arrived(source, &name).await? {
                 others.push(name);
             }
         }
-        others.sort();
-        others.extend(self.others_in_source(namespace).await?);
-        others.truncate(NAMED_MAX);
         Ok(others)
     }
 
-    /// Whether the namespace has got policies or topics from the remote.
+    /// Whether the namespace has got its policies, or one of its selected topics, from the remote.
     async fn has_arrived(&self, source: &PulsarSource, name: &str) -> Result<bool, Error> {
-        let (here, remote) = (Resource::Namespace(name.into()), self.remote.name());
+        let (here, remote, policies) =
+            (Resource::Namespace(name.into()), self.remote.name(), Policies::of_source(source));
         let there = Resource::Namespace(
             Resource::Topic(self.remote.topic_name(&any_topic(name))).namespace()?,
         );
-        let origins = Origins::read(&Policies::of_source(source), &here).await?;
-        Ok(origins.knows(Origin::new(remote, &there, &here))
+        let origins = Origins::read(&policies, &here).await?;
+        if origins.knows(Origin::new(remote, &there, &here))
             || !origins.originals(remote).is_empty()
-            || self.divide(source, name).await?.0 > 0)
-    }
-
-    /// How many of a namespace's topics have come from the remote, and the names of the others.
-    async fn divide(
-        &self,
-        source: &PulsarSource,
-        namespace: &str,
-    ) -> Result<(usize, Vec<String>), Error> {
-        let Some(running) = self.source.running() else { return Ok((0, Vec::new())) };
-        let mut topics = topics_in(&Policies::of_source(source), namespace).await?;
-        topics.retain(|topic, _| topic.starts_with("persistent://"));
-        let total = topics.len();
-        let unless_arrived = topics.into_iter().map(|(topic, partitions)| async move {
-            let original = running
-                .original((partitions.first().unwrap_or(&topic), self.remote.name()))
-                .await?;
-            Ok::<_, Error>(original.is_none().then_some(topic))
-        });
-        let others: Vec<_> = stream::iter(Vec::from_iter(unless_arrived))
-            .buffered(CONCURRENT_TOPICS)
-            .try_collect()
-            .await?;
-        let others = Vec::from_iter(others.into_iter().flatten());
-        Ok((total - others.len(), others))
+        {
+            return Ok(true);
+        }
+        let mut partitions = policies.partitions(name).await?;
+        partitions.retain(|partition| self.remote.selected.contains(partition));
+        let moves = Vec::from_iter(partitions.into_iter().map(|partition| async move {
+            Trace::at_source(source, &partition).moved_from(remote).await
+        }));
+        let moves = stream::iter(moves).buffer_unordered(CONCURRENT_PARTITIONS);
+        Ok(moves.try_any(|moved| future::ready(moved.is_some())).await?)
     }
 }
