@@ -206,14 +206,15 @@ fn remotes_own_subscription_is_moved_only_on_request() {
 }
 
 #[test]
-fn forgotten_map_copies_no_new_topic() {
+fn new_topic_gets_the_stored_map_and_no_other() {
     let route = Route::new(&SHARED);
     let (topic, other) = (route.with_holes(), Route::new(&SHARED).namespace);
     let map = format!(" --map {}={other}", route.namespace);
     route.replicate(&format!("{topic}{map}"), 0);
     route.produce(&route.topic("new"), 0..1);
-    assert_eq!(route.blocked(""), ["not-copied"]);
-    route.cutover(&map, 0);
+    assert_eq!(route.blocked(&format!(" --map {0}={0}", route.namespace)), ["not-copied"]);
+    route.cutover("", 0);
+    assert_eq!(SHARED.numbers("east", &format!("persistent://{other}/new")), [0]);
 }
 
 #[test]

@@ -112,3 +112,30 @@ fn standby_of_an_earlier_release_keeps_its_namespace_until_another_team_publishe
     assert_eq!(report["policies"][0]["shared_with"], json!([theirs]), "{report}");
     assert_eq!(route.show("east", &route.space(), "maxProducersPerTopic"), Value::from(7));
 }
+
+#[test]
+fn run_without_the_option_withdraws_the_consent_for_a_shared_namespace() {
+    let route = Route::new(&SHARED);
+    let orders = route.with_backlog("orders");
+    SHARED.topic(&route.namespace, "payroll");
+    route.set("west", &route.space(), "POST messageTTL 86400");
+    let options = format!("{orders} --policies --subscriptions");
+    route.said("replicate", &format!("{options} --shared-namespace {}", route.namespace), 0);
+    route.said("replicate", &options, 0);
+    assert!(route.said("cutover", &orders, 1).contains("payroll"));
+    route.said("cutover", &format!("{orders} --accept policies"), 0);
+    assert_eq!(route.show("east", &route.space(), "messageTTL"), Value::Null);
+}
+
+#[test]
+fn check_reports_no_admin_role_that_the_tenant_of_a_planned_namespace_has() {
+    let route = Route::west_only(&SHARED);
+    route.with_backlog("orders");
+    route.set(
+        "east",
+        &format!("tenants/{}", route.tenant()),
+        r#"PUT  {"allowedClusters":["east"],"adminRoles":["ops"]}"#,
+    );
+    let said = route.said("check", &route.all("--policies --permissions --verbose"), 0);
+    assert!(said.contains("namespace: not copied yet") && !said.contains("tenantAdmin"), "{said}");
+}

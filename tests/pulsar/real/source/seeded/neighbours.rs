@@ -106,7 +106,7 @@ impl Move<'_> {
             ]);
         }
         let mut record = east("");
-        if self.sharing == Sharing::AfterCopy && record.is_object() {
+        if self.sharing == Sharing::AfterCopy && resource == format!("namespaces/{}", self.target) {
             record["properties"] = east("properties");
         }
         record
@@ -136,6 +136,11 @@ impl Move<'_> {
     fn share(&mut self) {
         let target = self.target.clone();
         self.create_namespace("east", &target, "other-team");
+        self.route.set(
+            "east",
+            &format!("namespaces/{target}"),
+            r#"POST permissions/clerk ["consume"]"#,
+        );
         // West has an unselected topic `ledger`, so that name proves nothing.
         let name = self.rng.choice(["ledger", "stock", "orders-archive"]).unwrap();
         let topic = format!("persistent://{target}/{name}");
@@ -271,7 +276,9 @@ impl Move<'_> {
                     topic["cursors"][0]["backlog"] == 0
                         && topic["cursors"][0]["subscriptions"][0]["would_lose"] == 0
                 };
-                status["topics"].as_array().unwrap().iter().all(is_synced).then_some(())
+                let has_answer = status["healthy"] == !self.is_blocked();
+                (has_answer && status["topics"].as_array().unwrap().iter().all(is_synced))
+                    .then_some(())
             });
             daemon.stop();
             self.judge_neighbours();
@@ -315,18 +322,46 @@ impl Move<'_> {
             false => format!("{remove} {}", self.selection),
         };
         self.run(&line, 0);
+        let line = self.later("cutover --undo --dry-run");
+        assert!(self.run(&line, 0).contains("would follow"), "the clean-up has lost the mapping");
         self.route.clusters.java(format!("produce east persistent://{target}/orders --from 3"));
         let Route { west, east, .. } = &self.route;
         let back = format!("--from {east} --to {west} {target}/orders {target}/payments");
         self.run(&format!("replicate {back} {CARRY}"), 0);
         self.run(&format!("cutover {back}"), 0);
+        let roles = self.route.show("west", &format!("tenants/{}", tenant_of(&source)), "");
+        let is_apart = self.has_sibling || self.neighbour.is_some();
+        assert!(!(is_apart && roles.to_string().contains("other-team")), "{roles}");
+        assert!(self.route.show("west", &self.route.space(), "permissions")["clerk"].is_null());
         assert_eq!(
             self.route.deliveries("west", &format!("persistent://{source}/orders"), "app"),
             [0, 1, 2, 3]
         );
     }
 
+    /// Another team has a topic of a selected one's name, so that is not replicated.
+    fn collide(&mut self) {
+        let target = self.target.clone();
+        self.create_namespace("east", &target, "other-team");
+        let topic = self.create_topic("east", &format!("persistent://{target}/orders"), 0);
+        self.backlogs.push(topic.clone());
+        self.watch(topic);
+        self.watch(format!("namespaces/{target}"));
+        for command in ["check", "replicate --subscriptions", "cutover"] {
+            let options = format!("{} {} --policies --permissions", self.selection, self.options());
+            let said = self.run(&self.route.line(command, &options), 1);
+            assert!(said.contains("has messages of its own"));
+        }
+    }
+
     fn fail_over(&mut self) {
+        // The undo has to cover what the failover covers.
+        let has_deleted_topic =
+            !self.has_file && self.selection.starts_with("--match") && self.rng.bool();
+        if has_deleted_topic {
+            let payments = format!("persistent://{}/payments", self.source());
+            self.route.set("west", &payments, "DELETE partitions?force=true null");
+        }
         // A namespace that was shared from the start has no record of its mapping.
         let may_forget = self.sharing != Sharing::FromStart || self.has_consent;
         let options = if may_forget && self.rng.bool() { String::new() } else { self.options() };
@@ -352,6 +387,19 @@ impl Move<'_> {
         let line = self.later("cutover --undo");
         self.run(&line, 0);
         self.judge_plan(false);
+        if !self.is_blocked() {
+            self.route.set("west", &self.route.space(), "POST maxProducersPerTopic 9");
+            let selection = format!("{}/orders {} {CARRY}", self.source(), self.options());
+            self.run(&self.route.line("replicate", &selection), 0);
+            assert_eq!(
+                self.route.show(
+                    "east",
+                    &format!("namespaces/{}", self.target),
+                    "maxProducersPerTopic"
+                ),
+                9
+            );
+        }
     }
 
     fn restore(&mut self) {
@@ -475,6 +523,8 @@ pub(super) fn play(site: &Site, seed: u64) -> bool {
         run.prepare();
         if is_restore {
             run.restore();
+        } else if seed % 12 == 0 {
+            run.collide();
         } else {
             run.copy();
             if seed % 5 < 2 { run.fail_over() } else { run.cut_over() }
