@@ -153,7 +153,7 @@ pub use crate::admin::cutover::undo::{UndoReport, undo};
 #[cfg(feature = "pulsar")]
 pub use crate::admin::failover::{Failover, FailoverPartition, FailoverReport};
 #[cfg(feature = "pulsar")]
-pub use crate::admin::policies::merge_shared;
+pub use crate::admin::policies::{find_namesakes, merge_shared};
 #[cfg(feature = "pulsar")]
 pub use crate::manager::pulsar::check_with_refusals;
 #[cfg(feature = "pulsar")]

@@ -25,6 +25,8 @@ pub(crate) enum Cause {
     Standby,
     /// A second topic of the source may have the same name at the remote, and cannot be inspected.
     UnreadableNamesake,
+    /// The remote has a topic of its own under a selected topic's name.
+    RemoteNamesake,
     /// A backup has refused the run, and is as whole as before.
     BackupRefused,
     Store(StoreFailure),

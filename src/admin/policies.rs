@@ -1,11 +1,14 @@
 //! Compares and copies policies outside a replication.
 
+use std::collections::BTreeSet;
+
 use futures::FutureExt;
 use futures::future::BoxFuture;
 pub use georepl_replicator::pulsar::policies::{PolicyFinding, PolicyOutcome};
 
 use super::Admin;
 use crate::error::Error;
+use crate::finding::root;
 use crate::manager::Remote;
 use crate::manager::pulsar::{PolicySync, copy_namespaces};
 use crate::pattern::Pattern;
@@ -106,4 +109,24 @@ pub fn merge_shared<'a>(findings: impl Iterator<Item = &'a PolicyFinding>) -> Ve
         }
     }
     merged
+}
+
+/// The selected topics whose names the remote uses for topics of its own.
+pub fn find_namesakes<'a>(
+    admin: &'a Admin,
+    remote: &'a Remote,
+    partitions: &'a [String],
+) -> BoxFuture<'a, Vec<String>> {
+    async move {
+        let sync = &PolicySync::new(admin.source(), remote.clone(), false);
+        let roots = Vec::from_iter(BTreeSet::from_iter(
+            partitions.iter().map(|partition| root(partition).to_owned()),
+        ));
+        let find =
+            |topic: String| async move { sync.find_namesake(&topic).await.map(|_| topic) }.boxed();
+        let found =
+            if roots.is_empty() { Ok(Vec::new()) } else { admin.for_topics(&roots, find).await };
+        found.into_iter().flatten().flatten().collect()
+    }
+    .boxed()
 }

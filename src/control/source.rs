@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use georepl::__private::{
-    Carry, Finding, add_warnings, check_with_refusals, merge_shared, review_selection, root,
-    split_applications, with_carry,
+    Carry, Finding, add_warnings, check_with_refusals, find_namesakes, merge_shared,
+    review_selection, root, split_applications, with_carry,
 };
 use georepl::Error;
 use georepl::admin::{Admin, PolicyFinding, PolicyOutcome, Status};
@@ -21,6 +21,8 @@ use super::pulsar;
 use super::recall::missing_from_file;
 use crate::config::{Globs, Planned, Pulsar, Remote};
 
+const NAMESAKE: &str = "the remote's topic has messages or clients of its own, and replicate would merge \
+    the two; if it is another team's, choose another name with --map";
 const BLOCKS: &str = "; until then, cutover answers NO-GO";
 
 /// Refuses a command that needs a region.
@@ -112,6 +114,15 @@ pub(super) async fn check(
     if let Some(to) = to {
         to.name().map(|name| admin.manager().check_remote_name(name)).transpose()?;
         let mut differences = Vec::new();
+        if let Some(remote) = remote.as_ref().filter(|_| to.has_admin() && !carry.policies) {
+            for topic in find_namesakes(admin, remote, &topics).await {
+                findings.push(Checked::new(
+                    Some(&topic),
+                    "namesake",
+                    (Grade::Warning, NAMESAKE.into()),
+                ));
+            }
+        }
         if let Some(remote) = remote.filter(|_| carry.policies) {
             differences = admin.compare_policies(&with_carry(remote, carry.clone()), named).await?;
             let equal = (Grade::Ok, "the remote has the source's policies".into());

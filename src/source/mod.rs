@@ -139,7 +139,7 @@ pub(crate) trait TopicSource: Send + Sync {
         Ok(None)
     }
 
-    /// The other name that the topic has had at the remote since its GO.
+    /// The name that the topic has had at the remote since its GO.
     async fn moved_to(&self, _link: Link<'_>) -> Result<Option<String>, Error> {
         Ok(None)
     }

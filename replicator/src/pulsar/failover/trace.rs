@@ -1,5 +1,6 @@
 //! What a partition shows of having come from another cluster.
 
+use super::clients::Clients;
 use super::standby::{TAIL_ENTRIES, newest_copy};
 use super::topic::Topic;
 use crate::message::Facts;
@@ -36,6 +37,25 @@ impl Trace {
             is_failover: arrival.switch.is_some_and(|switch| switch.is_failover()),
             topic: arrival.topic,
         }))
+    }
+
+    /// `None` for a partition that no client has used.
+    pub async fn clients(&self) -> Result<Option<Clients>, PulsarError> {
+        Ok(found(self.0.stats().await)?.map(|stats| Clients::of(&stats, 0)))
+    }
+
+    /// Whether georepl replicates the partition to that cluster, or has done so without a clean-up.
+    pub async fn has_anchor(&self, cluster: &str) -> Result<bool, PulsarError> {
+        let name = format!("georepl.{cluster}");
+        Ok(self
+            .clients()
+            .await?
+            .is_some_and(|clients| clients.others.iter().any(|other| other.ends_with(&name))))
+    }
+
+    /// In Unix milliseconds, by the broker's clock. `None` for a partition that no client has used.
+    pub async fn created_ms(&self) -> Result<Option<u64>, PulsarError> {
+        Ok(found(self.0.created_ms().await)?)
     }
 
     /// Whether the last entries include one that may have come from the cluster. `None` if the partition

@@ -64,12 +64,18 @@ impl Origins {
         named.collect()
     }
 
-    /// The other name that a source's topic has had in the remote since its GO.
+    /// The name that a topic has had in the other cluster since its GO.
     pub fn moved_to(&self, remote: &str) -> Option<&str> {
         self.properties[format!("{MOVED_TO}{remote}")].as_str()
     }
 
-    /// Stores [`moved_to`](Self::moved_to), because the clean-up deletes the mapping with the anchor.
+    /// The name of the topic in the cluster from which it has come, or to which it has moved.
+    pub fn counterpart(&self, cluster: &str) -> Option<&str> {
+        self.originals(cluster).pop().or_else(|| self.moved_to(cluster))
+    }
+
+    /// Stores [`moved_to`](Self::moved_to), because the clean-up deletes the anchor. Nothing else then
+    /// has the mapping, or shows a move back that the topic is its own.
     pub async fn store_moved_to(
         policies: &Policies,
         topic: &str,

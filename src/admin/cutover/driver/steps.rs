@@ -371,8 +371,7 @@ impl Partition<'_, '_> {
         let is_early = run.request.scope == Scope::Consumers;
         run.sync(facts).record_go(settlement, &last.usage, is_early).await?;
         let (topic, there) = (root(&facts.topic), root(&facts.remote_topic));
-        if topic != there
-            && partition_of(&facts.topic).is_none_or(|(_, index)| index == 0)
+        if partition_of(&facts.topic).is_none_or(|(_, index)| index == 0)
             && let Err(error) = Box::pin(Origins::store_moved_to(
                 &Policies::of_source(run.source),
                 topic,
@@ -380,6 +379,7 @@ impl Partition<'_, '_> {
                 there,
             ))
             .await
+            && topic != there
         {
             tracing::warn!(target: NOTICES, topic, "after the clean-up, commands need --map again: {error}");
         }

@@ -28,7 +28,7 @@ pub(crate) use self::ownership::Ownership;
 use self::source::PolicySource;
 use super::backup::{PolicyRecord, resources};
 use super::destination::Destination;
-use crate::error::{Error, ErrorKind};
+use crate::error::{Cause, Error, ErrorKind};
 use crate::manager::Retries;
 use crate::manager::remote::Remote;
 use crate::pattern::Pattern;
@@ -250,15 +250,24 @@ impl<'a> PolicySync<'a> {
 
     /// A replication asks once for each topic, before it creates or changes that.
     async fn refuse_namesake(&self, pair: &Pair, topic: &str) -> Result<(), Error> {
-        if let (Resource::Topic(root), Some(client), Some(_)) =
-            (&pair.0, self.remote.pulsar(), self.source.pulsar())
+        if let (Resource::Topic(root), Some(client)) = (&pair.0, self.remote.pulsar())
             && !self.log.admitted.lock().contains(pair)
         {
-            let ownership = self.ownership(client, self.source.name());
-            ownership.refuse_namesake(&self.pairs(topic)?[0], root).await?;
+            let namespace = &self.pairs(topic)?[0];
+            let cluster = match self.source.region() {
+                Some(_) => self.read(&namespace.0, self.since).await?.cluster,
+                None => self.source.name().into(),
+            };
+            self.ownership(client, &cluster).refuse_namesake(namespace, root).await?;
             self.log.admitted.lock().insert(pair.clone());
         }
         Ok(())
+    }
+
+    /// Why a sync would refuse a topic as another team's. A run without policies merges the two.
+    pub(crate) async fn find_namesake(&self, topic: &str) -> Option<Error> {
+        let refusal = self.refuse_namesake(&self.pairs(topic).ok()?[1], topic).await.err();
+        refusal.filter(|error| error.known_cause() == Some(Cause::RemoteNamesake))
     }
 
     /// The preflight leaves a transient failure to its caller.

@@ -14,7 +14,7 @@ use georepl_replicator::pulsar::policies::{Origin, Policies, Resource};
 use super::source::PolicySource;
 use super::switched::partitions;
 use super::{Pair, any_topic};
-use crate::error::{Error, ErrorKind};
+use crate::error::{Cause, Error, ErrorKind};
 use crate::finding::root;
 use crate::manager::pulsar::retry_topics;
 use crate::manager::remote::Remote;
@@ -142,48 +142,72 @@ impl<'a> Ownership<'a> {
             return Ok(());
         }
         Err(Error::other(format!(
-            "the remote's {copy} has messages of its own, and may be another team's; give {topic} another \
+            "the remote's {copy} has messages or clients of its own, and may be another team's; give {topic} another \
              name with --map, or merge the two topics with --shared-namespace {} (in a configuration: \
              shared_namespaces)",
             there.name()
-        )))
+        )).with_cause(Cause::RemoteNamesake))
     }
 
-    /// Whether the remote's topic has messages, and neither cluster shows any link to the selected `original`.
-    /// A restore refuses such a topic itself.
+    /// Whether the remote's topic is in use, and neither cluster shows any link to the selected `original`.
     async fn is_namesake(
         &self,
         original: &str,
         partitions: &BTreeSet<String>,
     ) -> Result<bool, Error> {
-        let Some((running, source)) = self.source.running().zip(self.source.pulsar()) else {
+        // A restore into the backed-up cluster finds the originals themselves.
+        if partitions.is_empty() || self.cluster == self.remote.name() {
             return Ok(false);
-        };
-        let (remote, copy) =
-            (self.remote.name(), Resource::Topic(self.remote.topic_name(original)));
-        if partitions.is_empty()
-            || !Origins::read(&Policies::of_remote(self.client), &copy)
-                .await?
-                .originals(self.cluster)
-                .is_empty()
+        }
+        let copy = Resource::Topic(self.remote.topic_name(original));
+        if Origins::read(&Policies::of_remote(self.client), &copy)
+            .await?
+            .counterpart(self.cluster)
+            .is_some()
         {
             return Ok(false);
         }
-        let mut has_messages = false;
+        let mut is_used = false;
         for partition in partitions {
             let (trace, here) =
                 (Trace::at_remote(self.client, partition), self.remote.names.revert(partition));
-            let Some(has_copies) = trace.has_copies(self.cluster, true).await? else { continue };
-            if has_copies
-                || trace.moved_from(self.cluster).await?.is_some()
-                || running.original((&here, remote)).await?.is_some()
-                || Trace::at_source(source, &here).has_copies(remote, true).await? == Some(true)
+            match trace.has_copies(self.cluster, true).await? {
+                Some(true) => return Ok(false),
+                None if !self.has_own_clients(&trace, &here).await? => continue,
+                _ => is_used = true,
+            }
+            if trace.moved_from(self.cluster).await?.is_some_and(|moved| !moved.is_failover)
+                || trace.has_anchor(self.cluster).await?
+                || self.has_come_from_remote(&here).await?
             {
                 return Ok(false);
             }
-            has_messages = true;
         }
-        Ok(has_messages)
+        Ok(is_used)
+    }
+
+    /// Whether an empty partition has a producer, or a consumer whose subscription the `original` lacks.
+    async fn has_own_clients(&self, copy: &Trace, original: &str) -> Result<bool, Error> {
+        let clients = copy.clients().await?.unwrap_or_default();
+        let Some(source) = self
+            .source
+            .pulsar()
+            .filter(|_| clients.producers.is_empty() && !clients.consumers.is_empty())
+        else {
+            return Ok(!clients.producers.is_empty());
+        };
+        let known =
+            Trace::at_source(source, original).clients().await?.unwrap_or_default().subscriptions;
+        Ok(clients.consumers.iter().any(|(subscription, _)| !known.contains(subscription)))
+    }
+
+    async fn has_come_from_remote(&self, partition: &str) -> Result<bool, Error> {
+        let Some((running, source)) = self.source.running().zip(self.source.pulsar()) else {
+            return Ok(false);
+        };
+        let remote = self.remote.name();
+        Ok(running.original((partition, remote)).await?.is_some()
+            || Trace::at_source(source, partition).has_copies(remote, true).await? == Some(true))
     }
 
     /// Whether the operator has let the plan change a namespace that has other topics.
@@ -250,6 +274,13 @@ impl<'a> Ownership<'a> {
         {
             return Ok(true);
         }
+        // Before a move back, the source may have deleted its copy.
+        if let Some(partition) = partitions.first()
+            && self.remote.selected.contains(&original)
+            && Trace::at_remote(self.client, partition).has_anchor(self.cluster).await?
+        {
+            return Ok(true);
+        }
         if survey.is_marked {
             return Ok(false);
         }
@@ -263,7 +294,7 @@ impl<'a> Ownership<'a> {
         Ok(true)
     }
 
-    /// `None` unless a replication from the cluster has marked the topic. That may be another plan's.
+    /// `None` unless a replication from the cluster, or a GO to it, has marked the topic. That may be another plan's.
     async fn mark(&self, topic: &str, survey: &Survey<'_>) -> Result<Option<bool>, Error> {
         if !topic.starts_with("persistent://") {
             return Ok(None);
@@ -272,8 +303,7 @@ impl<'a> Ownership<'a> {
             Origins::read(&Policies::of_remote(self.client), &Resource::Topic(topic.into()))
                 .await?;
         Ok(origins
-            .originals(self.cluster)
-            .first()
+            .counterpart(self.cluster)
             .map(|original| self.is_original(original, topic, survey)))
     }
 

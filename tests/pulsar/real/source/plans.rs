@@ -139,3 +139,37 @@ fn check_reports_no_admin_role_that_the_tenant_of_a_planned_namespace_has() {
     let said = route.said("check", &route.all("--policies --permissions --verbose"), 0);
     assert!(said.contains("namespace: not copied yet") && !said.contains("tenantAdmin"), "{said}");
 }
+
+#[test]
+fn move_back_owns_the_topics_that_the_new_cluster_has_deleted_or_replaced() {
+    let route = Route::west_only(&SHARED);
+    let [_, deleted, replaced] =
+        ["orders", "deleted", "replaced"].map(|name| route.with_backlog(name));
+    let options = route.all("--policies --subscriptions");
+    route.said("replicate", &options, 0);
+    route.said("cutover", &options.replace(" --subscriptions", ""), 0);
+    route.shell.run(
+        &format!("remote remove east --region {} {}", route.west, route.all("--if-drained")),
+        0,
+    );
+    for topic in [&deleted, &replaced] {
+        route.set("east", &format!("{topic}?force=true&"), "DELETE  null");
+    }
+    SHARED.java(format!("admin east topic {replaced}"));
+    route.set("east", &route.space(), "POST maxProducersPerTopic 7");
+    route.shell.run(&format!("replicate --from {} --to {} {options}", route.east, route.west), 0);
+    assert_eq!(route.show("west", &route.space(), "maxProducersPerTopic"), 7);
+}
+
+#[test]
+fn empty_topic_with_a_consumer_of_its_own_is_another_teams() {
+    let route = Route::new(&SHARED);
+    let orders = route.with_backlog("orders");
+    SHARED.topic(&route.namespace, "orders");
+    let is_theirs = || route.said("check", &orders, 0).contains("would merge");
+    assert!(!is_theirs());
+    SHARED.java(format!("listen east {orders} theirs"));
+    until("the consumer", || is_theirs().then_some(()));
+    assert!(route.said("replicate", &format!("{orders} --policies"), 1).contains("of its own"));
+    SHARED.java(format!("leave east {orders} theirs"));
+}

@@ -350,8 +350,16 @@ impl Move<'_> {
         for command in ["check", "replicate --subscriptions", "cutover"] {
             let options = format!("{} {} --policies --permissions", self.selection, self.options());
             let said = self.run(&self.route.line(command, &options), 1);
-            assert!(said.contains("has messages of its own"));
+            assert!(said.contains("has messages or clients of its own"));
         }
+        let Route { west, east, .. } = &self.route;
+        let backup = format!("replicate --from {west} --to backup {} {CARRY}", self.selection);
+        let restore = format!(
+            "replicate --from backup --to {east} --all --restore --policies --permissions {}",
+            self.options()
+        );
+        self.run(&backup, 0);
+        assert!(self.run(&restore, 1).contains("of its own"));
     }
 
     fn fail_over(&mut self) {
