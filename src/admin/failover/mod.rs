@@ -15,7 +15,7 @@ pub use self::report::{FailoverPartition, FailoverReport};
 use super::Admin;
 use crate::error::{Error, ErrorKind};
 use crate::finding::{counted, root};
-use crate::manager::pulsar::{Ownership, PolicySync, any_topic};
+use crate::manager::pulsar::{Occupants, Ownership, PolicySync, any_topic};
 use crate::manager::{Remote, Retries};
 use crate::pattern::Pattern;
 use crate::source::Mode;
@@ -140,17 +140,24 @@ impl Failover {
     }
 
     async fn find_others(&self, selected: &[String]) -> Result<Others, Error> {
-        let ownership = Ownership::without_source(&self.from, &self.remote, self.client()?);
+        let mut ownership = Ownership::without_source(&self.from, &self.remote, self.client()?);
         let pair_of = |topic: &String| {
             let there = namespace(&self.remote.topic_name(topic));
             (Resource::Namespace(namespace(topic)), Resource::Namespace(there))
         };
-        let mut others = Others::default();
+        let mut found = Vec::new();
         for pair in BTreeSet::from_iter(selected.iter().map(pair_of)) {
-            // A record protects a backlog, so a topic in doubt gets one. The release of the policies asks again.
-            let occupants =
-                Retries::run(|| ownership.occupants(&pair, usize::MAX)).await.unwrap_or_default();
-            if occupants.is_certain && !occupants.others.is_empty() {
+            found.push((occupants(&ownership, &pair).await, pair));
+        }
+        ownership.expects_marks = found.iter().any(|(found, _)| found.is_certain && found.has_own);
+        let mut others = Others::default();
+        for (mut occupants, pair) in found {
+            if ownership.expects_marks && !(occupants.is_certain || occupants.is_known) {
+                occupants = self::occupants(&ownership, &pair).await;
+            }
+            // Without marks, only the entries of every topic show that a namespace is another team's.
+            let is_certain = occupants.is_certain || !(occupants.is_known || occupants.has_own);
+            if is_certain && !occupants.others.is_empty() {
                 others
                     .topics
                     .extend(occupants.others.iter().filter_map(|there| self.original(there)));
@@ -375,6 +382,11 @@ impl Partition {
     fn found(&self) -> Option<&Standby> {
         self.standby.as_ref().ok()?.as_ref()
     }
+}
+
+/// A record protects a backlog, so a topic in doubt gets one. The release of the policies asks again.
+async fn occupants(ownership: &Ownership<'_>, namespace: &(Resource, Resource)) -> Occupants {
+    Retries::run(|| ownership.occupants(namespace, usize::MAX)).await.unwrap_or_default()
 }
 
 /// The request for a topic with an invalid name reports that.

@@ -23,7 +23,7 @@ pub use self::backup::{
     PolicyRecord, RunUpdate, SchemaHistory, SubscriptionPositions, SubscriptionStore,
 };
 pub(crate) use self::backup::{Records, Run};
-pub(crate) use self::policies::{Ownership, PolicySync, any_topic};
+pub(crate) use self::policies::{Occupants, Ownership, PolicySync, any_topic};
 pub use self::retry_topics::split_applications;
 pub(crate) use self::selection::{copy_namespaces, unmatched_subscriptions};
 pub(crate) use self::target::partition_counts;

@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep};
 
 use self::log::Pair;
 pub(super) use self::log::PolicyLog;
-pub(crate) use self::ownership::Ownership;
+pub(crate) use self::ownership::{Occupants, Ownership};
 use self::source::PolicySource;
 use super::backup::{PolicyRecord, resources};
 use super::destination::Destination;
@@ -408,7 +408,13 @@ impl<'a> PolicySync<'a> {
     }
 
     fn ownership<'b>(&'b self, client: &'b PulsarRemote, cluster: &'b str) -> Ownership<'b> {
-        Ownership { source: self.source, cluster, remote: &self.remote, client }
+        Ownership {
+            source: self.source,
+            cluster,
+            remote: &self.remote,
+            client,
+            expects_marks: false,
+        }
     }
 
     fn questions<'b>(&'b self, ownership: &'b Ownership<'b>, pair: &'b Pair) -> Questions<'b> {

@@ -29,6 +29,8 @@ pub(crate) struct Ownership<'a> {
     pub(super) cluster: &'a str,
     pub(super) remote: &'a Remote,
     pub(super) client: &'a PulsarRemote,
+    /// Other namespaces show that the replication marks its topics.
+    pub(crate) expects_marks: bool,
 }
 
 /// The topics of one namespace at the remote.
@@ -40,7 +42,8 @@ pub(crate) struct Occupants {
     pub(crate) is_certain: bool,
     /// The plan has synced the namespace's policies.
     pub(crate) is_known: bool,
-    has_own: bool,
+    /// At least one topic belongs to the plan.
+    pub(crate) has_own: bool,
 }
 
 /// One namespace's topics are judged with this.
@@ -62,7 +65,13 @@ impl<'a> Ownership<'a> {
         remote: &'a Remote,
         client: &'a PulsarRemote,
     ) -> Self {
-        Self { source: PolicySource::Lost { name, standbys: &[] }, cluster: name, remote, client }
+        Self {
+            source: PolicySource::Lost { name, standbys: &[] },
+            cluster: name,
+            remote,
+            client,
+            expects_marks: false,
+        }
     }
 
     /// Asks the remote who uses a namespace, until it has found `limit` other topics.
@@ -80,7 +89,7 @@ impl<'a> Ownership<'a> {
             is_marked: !is_known || origins.originals(self.cluster).contains(&here.name()),
             is_known,
         };
-        if !is_known && self.source.running().is_none() {
+        if !(is_known || self.expects_marks) && self.source.running().is_none() {
             // An earlier release may have replicated the topics without their policies.
             let marks = Vec::from_iter(topics.keys().map(|topic| self.mark(topic, &survey)));
             let marks = stream::iter(marks).buffer_unordered(CONCURRENT_TOPICS);

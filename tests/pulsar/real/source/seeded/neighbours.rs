@@ -378,7 +378,7 @@ impl Move<'_> {
             false => format!(
                 "failover --from west --to {} --match {}/* {options}",
                 self.route.east,
-                self.source()
+                tenant_of(&self.source())
             ),
         };
         for _ in 0..2 {
