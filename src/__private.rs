@@ -6,7 +6,7 @@ use std::convert::Infallible;
 
 use futures::future::BoxFuture;
 
-pub use crate::admin::recall::{Recalled, recall};
+pub use crate::admin::recall::{Recalled, Stranger, recall};
 use crate::admin::{Admin, CursorStatus, Mode, RemoteChange, ReplicationStatus, Status};
 use crate::error::Error;
 pub use crate::finding::{

@@ -27,8 +27,17 @@ pub struct Recalled {
     pub reversed: Vec<Rename>,
     /// The policies that any topic carries. It has the permissions only if all of those topics do.
     pub carry: Carry,
+    /// In a move back, the selected namespaces that have not come from the remote, and that no pattern names.
+    pub strangers: Vec<Stranger>,
     /// Why some topics could not be read.
     pub warning: Option<String>,
+}
+
+/// A namespace that a move back selects only through a wildcard.
+pub struct Stranger {
+    pub namespace: String,
+    /// The source had it before the applications arrived, so it is probably another team's.
+    pub is_older: bool,
 }
 
 /// What is stored of one topic.
@@ -41,6 +50,8 @@ struct Stored {
     carry: Option<Carry>,
     /// It has come from the remote without its applications, as a restore beside the real topic does.
     is_only_copied: bool,
+    /// Its applications have moved here from the remote.
+    has_arrived: bool,
 }
 
 /// Reads what the replications of these partitions to a remote have stored.
@@ -66,6 +77,7 @@ pub fn recall<'a>(
                 Err(_) => {}
             }
         }
+        let strangers = strangers(admin, &sample, &found).await;
         if !found.iter().all(|stored| stored.is_only_copied) {
             found.retain(|stored| !stored.is_only_copied);
         }
@@ -75,9 +87,47 @@ pub fn recall<'a>(
                 counted(failures.len(), "topic")
             )
         });
-        Recalled { warning, ..complete(given, &found) }
+        Recalled { strangers, warning, ..complete(given, &found) }
     }
     .boxed()
+}
+
+async fn strangers(admin: &Admin, sample: &[String], found: &[Stored]) -> Vec<Stranger> {
+    let Some(moved) = found.iter().find(|stored| stored.has_arrived) else { return Vec::new() };
+    let known = BTreeSet::from_iter(found.iter().map(|stored| namespace(&stored.topic)));
+    let is_wildcard_only = |topic: &str| {
+        let mut patterns =
+            admin.patterns.iter().filter(|pattern| pattern.matches(topic)).peekable();
+        patterns.peek().is_some()
+            && patterns
+                .all(|pattern| !pattern.full_glob().starts_with(&format!("{}/", namespace(topic))))
+    };
+    let candidates = Vec::from_iter(
+        sample.iter().filter(|topic| !known.contains(namespace(topic)) && is_wildcard_only(topic)),
+    );
+    let arrival =
+        if candidates.is_empty() { None } else { admin.source().created_ms(&moved.topic).await };
+    let mut strangers = BTreeMap::<&str, bool>::new();
+    for topic in candidates {
+        let is_older = strangers.entry(namespace(topic)).or_default();
+        *is_older = *is_older
+            || admin
+                .source()
+                .created_ms(topic)
+                .await
+                .zip(arrival)
+                .is_some_and(|(created, arrival)| created < arrival);
+    }
+    let stranger = |(name, is_older): (&str, bool)| Stranger {
+        namespace: name.trim_start_matches("persistent://").into(),
+        is_older,
+    };
+    strangers.into_iter().map(stranger).collect()
+}
+
+/// With the scheme.
+fn namespace(topic: &str) -> &str {
+    topic.rsplit_once('/').map_or("", |(namespace, _)| namespace)
 }
 
 /// One partition of each topic.
@@ -87,8 +137,7 @@ fn sample(partitions: &[String], is_region: bool) -> Vec<String> {
         if !roots.insert(root(partition).to_owned()) {
             return false;
         }
-        let namespace = partition.rsplit_once('/').map_or("", |(namespace, _)| namespace);
-        let count = counts.entry(namespace.to_owned()).or_default();
+        let count = counts.entry(namespace(partition).to_owned()).or_default();
         *count += 1;
         !is_region || *count <= REGION_TOPICS_PER_NAMESPACE
     };
@@ -103,6 +152,7 @@ async fn stored(admin: &Admin, partition: &str, remote: &str) -> Result<Option<S
         rename: None,
         carry: None,
         is_only_copied: false,
+        has_arrived: false,
     };
     if let Some(RunOptions { topic: Some(there), rename, carry, .. }) =
         source.run_options(link).await?
@@ -110,12 +160,17 @@ async fn stored(admin: &Admin, partition: &str, remote: &str) -> Result<Option<S
         let rename = rename.and_then(|text| text.parse().ok());
         return Ok(Some(Stored { rename, carry: Some(carry), ..with(there) }));
     }
-    if let Some(there) = source.moved_to(link).await? {
+    let original = source.original(link).await?;
+    if original.is_none()
+        && let Some(there) = source.moved_to(link).await?
+    {
         return Ok(Some(Stored { carry: Some(Carry::default()), ..with(there) }));
     }
-    let original = source.original(link).await?;
-    Ok(original
-        .map(|original| Stored { is_only_copied: !original.has_moved, ..with(original.topic) }))
+    Ok(original.map(|original| Stored {
+        is_only_copied: !original.has_moved,
+        has_arrived: original.has_moved,
+        ..with(original.topic)
+    }))
 }
 
 impl Stored {
@@ -183,6 +238,7 @@ mod tests {
             rename: rename.map(|text| text.parse().unwrap()),
             carry: Some(Carry::default()),
             is_only_copied: false,
+            has_arrived: false,
         });
         let repeated =
             complete(&NameMap::new(["given=h".parse().unwrap()]).unwrap(), &stored).repeated;

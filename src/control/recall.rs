@@ -1,6 +1,6 @@
 //! Gives a command the mapping and the options that it was not given, and tells its client.
 
-use georepl::__private::{Carry, Recalled, quote};
+use georepl::__private::{Carry, Recalled, Stranger, quote};
 use georepl::Region;
 use georepl::admin::Admin;
 use georepl::manager::{NameMap, Rename};
@@ -37,6 +37,12 @@ impl Stated {
             repeated.extend(added.flatten().map(quote));
         }
         let (remote, mut notes) = (to.label(), Vec::new());
+        for stranger in &recalled.strangers {
+            match describe(stranger, &remote) {
+                refusal if stranger.is_older => return Err(Failure::failed(refusal)),
+                warning => notes.push(format!("warning: {warning}")),
+            }
+        }
         if !repeated.is_empty() {
             notes.push(format!(
                 "as in the stored replication to {remote}, using {}",
@@ -102,6 +108,19 @@ async fn recall(admin: &Admin, to: &Remote, given: &NameMap, topics: &[String]) 
     let partitions =
         if topics.is_empty() { admin.topics().await } else { admin.partitions_of(topics).await };
     georepl::__private::recall(admin, &name, given, &partitions.unwrap_or_default()).await
+}
+
+fn describe(Stranger { namespace, is_older }: &Stranger, remote: &str) -> String {
+    let glob = quote(&format!("{namespace}/*"));
+    let doubt = if *is_older {
+        "and is older than the topics that have, so it may be another team's"
+    } else {
+        "but is selected"
+    };
+    format!(
+        "the namespace {namespace} has not come from {remote}, {doubt}; add --except {glob} to leave it, or \
+         --match {glob} to move it too"
+    )
 }
 
 fn options(renames: &[Rename]) -> Vec<String> {

@@ -56,7 +56,8 @@ pub(super) async fn run(
         // A restore may go to other names than the last one.
         if !request.settings.restore {
             let mut stated = Stated { map: request.settings.map.clone(), carry: None };
-            Box::pin(stated.complete(&owner.admin, &request.to, &request.topics, outbox)).await?;
+            let admin = owner.admin.clone().matching(request.settings.patterns.parse()?);
+            Box::pin(stated.complete(&admin, &request.to, &request.topics, outbox)).await?;
             request.settings.map = stated.map;
         }
         let names = request.settings.map.parse()?;

@@ -144,6 +144,11 @@ pub(crate) trait TopicSource: Send + Sync {
         Ok(None)
     }
 
+    /// When a topic was created, in Unix milliseconds, if the source shows that.
+    async fn created_ms(&self, _topic: &str) -> Option<u64> {
+        None
+    }
+
     /// When the first entry of a backlog was published, unless the topic's record shows that.
     async fn oldest_ms(&self, _link: Link<'_>) -> Option<u64> {
         None

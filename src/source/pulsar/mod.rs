@@ -195,6 +195,10 @@ impl TopicSource for ClusterSource {
         Ok(origins.moved_to(remote).map(|name| format!("{name}{}", &topic[root.len()..])))
     }
 
+    async fn created_ms(&self, topic: &str) -> Option<u64> {
+        Trace::at_source(&self.0, topic).created_ms().await.ok()?.filter(|time| *time > 0)
+    }
+
     async fn oldest_ms(&self, (topic, remote): Link<'_>) -> Option<u64> {
         let (_, anchor) = anchor_of(&self.0, topic, remote).await.ok()?;
         Box::pin(self.0.oldest_ms(topic, &self.0.anchor_name(remote), anchor.place)).await

@@ -173,3 +173,32 @@ fn empty_topic_with_a_consumer_of_its_own_is_another_teams() {
     assert!(route.said("replicate", &format!("{orders} --policies"), 1).contains("of its own"));
     SHARED.java(format!("leave east {orders} theirs"));
 }
+
+#[test]
+fn move_back_refuses_an_older_namespace_of_the_tenant_and_names_a_newer_one() {
+    let route = Route::west_only(&SHARED);
+    let tenant = route.tenant();
+    route.set("east", &format!("tenants/{tenant}"), r#"PUT  {"allowedClusters":["east"]}"#);
+    let create = |name: &str| {
+        SHARED.java(format!("admin east namespace {tenant}/{name} east"));
+        SHARED.topic(&format!("{tenant}/{name}"), "t")
+    };
+    create("finance");
+    route.with_backlog("orders");
+    route.said("replicate", &route.all("--policies --subscriptions"), 0);
+    route.said("cutover", &route.all("--policies"), 0);
+    route.shell.run(
+        &format!("remote remove east --region {} {}", route.west, route.all("--if-drained")),
+        0,
+    );
+    create("new");
+
+    let back =
+        format!("replicate --from {} --to {} {}", route.east, route.west, route.all("--policies"));
+    assert!(
+        route.shell.run(&back, 1)[1].contains(&format!("{tenant}/finance has not come from west"))
+    );
+    let [_, notes] = route.shell.run(&format!("{back} --except {tenant}/finance/*"), 0);
+    assert!(notes.contains(&format!("warning: the namespace {tenant}/new")), "{notes}");
+    assert!(route.show("west", &format!("namespaces/{tenant}/finance"), "").is_null());
+}
