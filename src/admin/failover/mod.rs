@@ -193,7 +193,10 @@ impl Failover {
             Vec::from_iter(left_out.into_iter().take(NAMED_MAX)).join(", ")
         );
         if selected.is_empty() {
-            return Err(Error::new(ErrorKind::NotFound, warning));
+            let (from, to) = (&self.from, self.remote.name());
+            let cause =
+                format!("{to} shows no copy and no policy of a cluster {from}; check that name");
+            return Err(Error::new(ErrorKind::NotFound, format!("{cause}; {warning}")));
         }
         warnings.push(warning);
         Ok(())
