@@ -531,7 +531,7 @@ pub(super) fn play(site: &Site, seed: u64) -> bool {
         run.prepare();
         if is_restore {
             run.restore();
-        } else if seed % 12 == 0 {
+        } else if seed.is_multiple_of(12) {
             run.collide();
         } else {
             run.copy();
