@@ -197,7 +197,8 @@ fn exception_that_cannot_apply_is_a_warning_of_the_check_the_daemon_and_the_comm
         output(site.configured("run --check").env("GEOREPL_TEST_TOKEN", TOKEN), 0)
             .contains(warning)
     );
-    output(site.configured("publish shop/eu/orders-DLQ").stdin(Stdio::null()), 0);
+    fs::write(site.beside("input"), "one\n").unwrap();
+    output(&mut site.configured("publish shop/eu/orders-DLQ --input input"), 0);
     let replicate = "replicate --to ./north --match shop/* --except *-DLQ";
     assert!(output(&mut site.configured(replicate), 0).contains(warning));
 }
