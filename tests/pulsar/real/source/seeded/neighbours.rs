@@ -352,13 +352,7 @@ impl Move<'_> {
             let said = self.run(&self.route.line(command, &options), 1);
             assert!(said.contains("has messages or clients of its own"));
         }
-        let Route { west, east, .. } = &self.route;
-        let backup = format!("replicate --from {west} --to backup {} {CARRY}", self.selection);
-        let restore = format!(
-            "replicate --from backup --to {east} --all --restore --policies --permissions {}",
-            self.options()
-        );
-        self.run(&backup, 0);
+        let restore = self.back_up();
         assert!(self.run(&restore, 1).contains("of its own"));
     }
 
@@ -410,7 +404,8 @@ impl Move<'_> {
         }
     }
 
-    fn restore(&mut self) {
+    /// Returns the command that restores the backup.
+    fn back_up(&mut self) -> String {
         let Route { west, east, .. } = &self.route;
         let backup = format!("replicate --from {west} --to backup {} {CARRY}", self.selection);
         let restore = format!(
@@ -418,6 +413,11 @@ impl Move<'_> {
             self.options()
         );
         self.run(&backup, 0);
+        restore
+    }
+
+    fn restore(&mut self) {
+        let restore = self.back_up();
         let said = self.run(&restore, 0);
         self.require_named(&said);
         self.judge_plan(true);
