@@ -183,7 +183,7 @@ async fn execute(
             }
             let (names, carry) = (stated.map.parse()?, stated.carry.unwrap_or_default());
             let check =
-                Box::pin(source::check(admin, to.as_ref(), (&names, &carry), &topics, &patterns));
+                Box::pin(source::check(admin, to.as_ref(), &names, &carry, &topics, &patterns));
             cancellable(inbox, outbox, &progress, check).await?
         }
         Command::Status { topics } => {

@@ -74,7 +74,8 @@ pub(super) async fn status(
 pub(super) async fn check(
     admin: &Admin,
     to: Option<&Pulsar>,
-    (names, carry): (&NameMap, &Carry),
+    names: &NameMap,
+    carry: &Carry,
     named: &[String],
     globs: &Globs,
 ) -> Result<Vec<CheckRow>, Error> {

@@ -98,9 +98,9 @@ impl Found {
                 || (it.outcome == Pending && mode != Mode::Rehearse)
         };
         let missing = self.policies.done().into_iter().flatten().filter(is_missing);
-        merge_shared(missing).into_iter().map(|it| {
-            let detail = format!("{}: {}", it.setting.escape_debug(), it.detail);
-            Blocker::new(Reason::Policies, Some(&it.resource), detail)
+        merge_shared(missing).into_iter().map(|finding| {
+            let detail = format!("{}: {}", finding.setting.escape_debug(), finding.detail);
+            Blocker::new(Reason::Policies, Some(&finding.resource), detail)
         })
     }
 }

@@ -29,7 +29,7 @@ pub(super) fn start_time(partitions: &[Earlier], request: Request<'_>) -> Durati
     };
     if partitions.iter().any(is_starting) {
         START_TIME
-    } else if partitions.iter().all(|it| it.carry.is_none()) {
+    } else if partitions.iter().all(|partition| partition.carry.is_none()) {
         // The wait is downtime unless the applications still run.
         if request.mode.first_phase() == Phase::Preparing { START_TIME } else { FIRST_ANCHOR_TIME }
     } else {
@@ -86,8 +86,11 @@ mod tests {
             ("c/x/new", None, policies),
         ];
         let name = |it| format!("persistent://{it}");
-        let earlier = cases.map(|it| (name(it.0), it.1.cloned())).into();
-        assert_eq!(implied(&earlier, none), cases.map(|it| (name(it.0), it.2.clone())).into());
-        assert!(implied(&earlier, both).values().all(|it| it == both));
+        let earlier = cases.map(|(topic, stored, _)| (name(topic), stored.cloned())).into();
+        assert_eq!(
+            implied(&earlier, none),
+            cases.map(|(topic, _, expected)| (name(topic), expected.clone())).into()
+        );
+        assert!(implied(&earlier, both).values().all(|carry| carry == both));
     }
 }

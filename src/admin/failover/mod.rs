@@ -50,7 +50,7 @@ struct Partition {
 #[derive(Default)]
 struct Others {
     topics: BTreeSet<String>,
-    /// Those that have had such a topic from the start.
+    /// The namespaces that have such a topic, and have never got the source's policies.
     namespaces: BTreeSet<String>,
 }
 

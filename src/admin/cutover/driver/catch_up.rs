@@ -38,7 +38,7 @@ impl Run<'_> {
         let topic = &facts.topic;
         let mut moved = (None, Instant::now());
         let flags = self.flags_of(topic);
-        let has_flags = anchor.as_ref().is_some_and(|it| has_stored(it, &flags));
+        let has_flags = anchor.as_ref().is_some_and(|anchor| has_stored(anchor, &flags));
         // A replication would only open a producer, which a released policy may refuse.
         let is_finished = anchor.as_ref().is_some_and(|it| {
             let stored = Anchor::stored(it);
@@ -218,7 +218,8 @@ impl Run<'_> {
     ) -> Result<Replication, Error> {
         let flags = self.flags_of(&facts.topic);
         // The retention comes before any message. Without one, the policies are a later step.
-        let prepares = anchor.is_none_or(|it| !has_stored(it, &flags) || it.backlog > 0);
+        let prepares =
+            anchor.is_none_or(|anchor| !has_stored(anchor, &flags) || anchor.backlog > 0);
         // One that follows replaces the stored options, which the next cut-over needs.
         let follows = !options.until_drained;
         let remote = &self

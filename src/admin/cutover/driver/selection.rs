@@ -44,7 +44,7 @@ impl Run<'_> {
             let earlier = admin.for_topics(&all, |it| self.earlier(it).boxed()).await?;
             if self.start.elapsed() >= start_time(&earlier, self.request).min(self.time_left() / 2)
             {
-                break earlier.into_iter().map(|it| it.carry);
+                break earlier.into_iter().map(|partition| partition.carry);
             }
             sleep(POLL_INTERVAL).await;
         };

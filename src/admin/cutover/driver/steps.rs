@@ -158,7 +158,7 @@ impl Partition<'_, '_> {
         // In this order, the anchor's backlog includes each entry of the survey.
         self.anchor = self.run.anchor(&self.facts.topic, &self.readings.source).await?;
         let earlier =
-            self.anchor.as_ref().map(|it| RunOptions::of(&it.progress).carry.subscriptions);
+            self.anchor.as_ref().map(|anchor| RunOptions::of(&anchor.progress).carry.subscriptions);
         self.facts.on_admission(earlier.unwrap_or_default());
         self.adopt_flags();
         self.facts.exclusion = self.exclusion().await?;
