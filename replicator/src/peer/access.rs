@@ -1,5 +1,6 @@
 //! Which peers may write which topics.
 
+use georepl_cursor::full_name;
 use wildmatch::WildMatch;
 
 use crate::partition::root;
@@ -12,6 +13,8 @@ pub struct Access(Vec<Grant>);
 struct Grant {
     peer: WildMatch,
     topics: Vec<WildMatch>,
+    /// The patterns as they were written, for plain topic names.
+    plain_topics: Vec<WildMatch>,
 }
 
 impl Eq for Access {}
@@ -22,6 +25,8 @@ impl Access {
     /// `*` matches any text and `?` one character. `*` alone is every topic. Other short patterns
     /// are completed like topic names: `orders-*` is in `persistent://public/default/`, and
     /// `shop/eu/*` gets `persistent://`. A pattern also matches the partitions of its topics.
+    ///
+    /// A plain topic name, such as `orders` in a broker's own log, is compared with the pattern as it is written.
     #[must_use]
     pub fn allow(mut self, peer: &str, topics: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
         let complete = |pattern: &str| match pattern {
@@ -29,8 +34,9 @@ impl Access {
             _ if pattern.contains('/') => format!("persistent://{pattern}"),
             _ => format!("persistent://public/default/{pattern}"),
         };
-        let topics = topics.into_iter().map(|pattern| WildMatch::new(&complete(pattern.as_ref())));
-        self.0.push(Grant { peer: WildMatch::new(peer), topics: topics.collect() });
+        let forms = |pattern: &str| (WildMatch::new(&complete(pattern)), WildMatch::new(pattern));
+        let (topics, plain_topics) = topics.into_iter().map(|text| forms(text.as_ref())).unzip();
+        self.0.push(Grant { peer: WildMatch::new(peer), topics, plain_topics });
         self
     }
 
@@ -40,7 +46,12 @@ impl Access {
 
     pub(super) fn allows_topic(&self, peer: &str, topic: &str) -> bool {
         let matches = |pattern: &WildMatch| pattern.matches(topic) || pattern.matches(root(topic));
-        self.0.iter().any(|grant| grant.peer.matches(peer) && grant.topics.iter().any(matches))
+        // A region also takes `tenant/namespace/persistent/topic` for a Pulsar name.
+        let is_plain = full_name(topic).is_ok_and(|name| !name.contains("://"));
+        let allows = |grant: &Grant| {
+            grant.topics.iter().any(matches) || (is_plain && grant.plain_topics.iter().any(matches))
+        };
+        self.0.iter().any(|grant| grant.peer.matches(peer) && allows(grant))
     }
 }
 
@@ -67,5 +78,21 @@ mod tests {
             assert_eq!(access.allows_topic(peer, topic), allowed, "{peer} {topic}");
         }
         assert!(access.allows_peer("lab-2") && !access.allows_peer("north"));
+    }
+
+    #[test]
+    fn plain_pattern_admits_no_topic_of_another_namespace() {
+        let access = Access::default().allow("west", ["orders*", "*-events"]);
+        for (topic, allowed) in [
+            ("orders", true),
+            ("orders/3", true),
+            ("click-events", true),
+            ("carts", false),
+            ("persistent://other/team/click-events", false),
+            ("other/team/persistent/click-events", false),
+            ("orders/team/persistent/secret", false),
+        ] {
+            assert_eq!(access.allows_topic("west", topic), allowed, "{topic}");
+        }
     }
 }
