@@ -32,6 +32,24 @@ pub trait RemoteFixture: Send + Sync {
     /// The durable messages of `topic`, in order. See [`Message::decode`].
     async fn stored(&self, topic: &str) -> Vec<Message>;
 
+    /// Makes node 0 or node 1 of a cluster the leader of all topics, and returns that node's remote. A node keeps running
+    /// while the other one leads. By default there is one node, and the check of a move is left out.
+    async fn move_topics(&self, _node: usize) -> Option<Arc<dyn RemoteProducer>> {
+        None
+    }
+
+    /// Deletes a topic as an operator would, while the remote keeps running. By default it returns false, and the check of a
+    /// deletion is left out.
+    async fn delete_topic(&self, _topic: &str) -> bool {
+        false
+    }
+
+    /// A message that the remote cannot store, for example one above its size limit. By default there is none, and the check
+    /// of a refusal is left out.
+    fn unstorable(&self) -> Option<Message> {
+        None
+    }
+
     /// How long one check may take.
     fn timeout(&self) -> Duration {
         DEFAULT_TIMEOUT
@@ -67,6 +85,10 @@ pub fn check_remote(fixture: &dyn RemoteFixture) -> BoxFuture<'_, Result<(), Fai
                 new_incarnation_stores_positions_again,
                 earlier_revisions_are_refused,
                 sources_are_independent,
+                backlog_is_stored_in_one_session,
+                unstorable_message_is_refused_alone,
+                deleted_topic_has_no_watermark,
+                watermark_moves_with_its_topic,
             ]);
         }
         run(checks, fixture.timeout()).await
@@ -215,6 +237,66 @@ async fn sources_are_independent(mut it: Subject<'_>) -> Checked {
     expect("the watermark of another topic", it.open(1).await?.watermark, None)
 }
 
+/// A log with a limit on its appends has to declare that limit, or to refuse a larger batch.
+async fn backlog_is_stored_in_one_session(subject: Subject<'_>) -> Checked {
+    const SMALL: u64 = 3_000;
+    const ALL: u64 = SMALL + 600;
+    let entry = |number| {
+        let bytes = if number < SMALL { 1 } else { 4_000 };
+        outgoing_as(WEST, number, &Message::new(vec![b'x'; bytes], 1))
+    };
+    let mut session = subject.open(1).await?;
+    session.session.submit((0..ALL).map(entry).collect());
+    let receipts = session.receipts(ALL as usize).await?;
+    let other = receipts.iter().find(|receipt| !matches!(receipt, Receipt::Published(_)));
+    expect("a receipt other than `Published`", other, None)?;
+    let stored = subject.fixture.stored(&subject.topic).await.len();
+    expect("the number of stored messages", stored as u64, ALL)
+}
+
+async fn unstorable_message_is_refused_alone(subject: Subject<'_>) -> Checked {
+    let Some(unstorable) = subject.fixture.unstorable() else { return Ok(()) };
+    let mut batch = Vec::from_iter((0..7).map(|number| outgoing(WEST, number)));
+    batch[3] = outgoing_as(WEST, 3, &unstorable);
+    let mut session = subject.open(1).await?;
+    session.session.submit(batch);
+    let receipts = session.receipts(7).await?;
+    use Receipt::{Gap, Published, Refused};
+    let is_refused = matches!(receipts[2..], [Published(_), Refused(..), Gap(_), ..]);
+    ensure(is_refused, || {
+        format!("the fourth of seven messages is unstorable, and they got {receipts:?}")
+    })?;
+    expect("the watermark", subject.open(2).await?.watermark, Some(watermark(1, 2)))?;
+    subject.expect_stored(0..3).await
+}
+
+async fn deleted_topic_has_no_watermark(subject: Subject<'_>) -> Checked {
+    let mut old = subject.open(1).await?;
+    old.publish(0..3).await?;
+    if !subject.fixture.delete_topic(&subject.topic).await {
+        return Ok(());
+    }
+    drop(old);
+    let mut new = subject.open(2).await?;
+    expect("the watermark of a deleted topic", new.watermark, None)?;
+    new.publish(0..2).await?;
+    subject.expect_stored(0..2).await
+}
+
+async fn watermark_moves_with_its_topic(mut subject: Subject<'_>) -> Checked {
+    let mut sessions = Vec::new();
+    for round in 0..3_u64 {
+        let Some(leader) = subject.fixture.move_topics(round as usize % 2).await else { break };
+        subject.remote = leader;
+        let session = sessions.push_mut(subject.open(round + 1).await?);
+        let expected = (round * 5).checked_sub(1).map(|last| watermark(1, last));
+        expect("the watermark at the next leader", session.watermark, expected)?;
+        session.publish(round * 5..round * 5 + 5).await?;
+        subject.expect_stored(0..round * 5 + 5).await?;
+    }
+    Ok(())
+}
+
 struct Subject<'a> {
     fixture: &'a dyn RemoteFixture,
     topic: String,
@@ -315,7 +397,11 @@ const fn position(number: u64) -> Position {
 }
 
 fn outgoing(cluster: &str, number: u64) -> Outgoing<Prepared> {
-    let frame = Frame::parse(message(number).encode("conformance", number)).expect("a new frame");
+    outgoing_as(cluster, number, &message(number))
+}
+
+fn outgoing_as(cluster: &str, number: u64, message: &Message) -> Outgoing<Prepared> {
+    let frame = Frame::parse(message.encode("conformance", number)).expect("a new frame");
     let facts = frame.facts().expect("a new frame");
     let entry = Prepared::new(Splicer::new(cluster).splice(&facts, position(number)));
     Outgoing { previous: number.checked_sub(1).map(position), position: position(number), entry }

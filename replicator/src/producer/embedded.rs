@@ -31,8 +31,7 @@ pub use keeping::{CHECKPOINT_BYTES, CHECKPOINT_ENTRIES, InvalidSource, KEEPER};
 pub use opening::OpenTopicError;
 pub use reporting::{received_by, received_by_view};
 #[cfg(test)]
-pub(super) use serving::BATCH_BYTES_MAX;
-pub(super) use serving::next_batch;
+pub(super) use serving::{BATCH_BYTES_MAX, next_batch};
 
 use super::remote::{OpenedSession, Opening, RemoteProducer, SessionEvents, Watermarks};
 use super::target::{self, Target};

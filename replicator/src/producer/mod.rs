@@ -28,7 +28,9 @@ pub use embedded::{
 #[cfg(feature = "io")]
 pub use faulty::{FaultCounts, FaultyRemote, ReleaseOrder, RemoteFaults};
 #[cfg(feature = "io")]
-pub use log::{LogRemote, LogWriter};
+pub(crate) use log::MARK_PROPERTY;
+#[cfg(feature = "io")]
+pub use log::{LogRemote, LogWriter, LogsReceiver};
 #[cfg(feature = "io")]
 pub use remote::{
     EventSink, OpenedSession, Opening, Prepared, RemoteProducer, RemoteSession, SessionEvent,

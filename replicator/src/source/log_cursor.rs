@@ -24,7 +24,7 @@ use super::holes::Holes;
 use super::interface::{Fetched, LogSource, ProgressUpdate, SourceError};
 use super::log::{self, Found, Log, encode};
 use super::tail::Tail;
-use crate::{callback, checkpoint};
+use crate::{callback, checkpoint, failback};
 
 /// One remote's position in a [`Log`]. The message at index `n` has the position `0:n`.
 ///
@@ -78,6 +78,9 @@ struct Checkpoint {
     progress: BTreeMap<String, i64>,
     #[prost(message, optional, tag = "4")]
     tail: Option<Tail>,
+    /// A log cannot delete a checkpoint. A new cursor takes only the owner and the progress of a removed one.
+    #[prost(bool, tag = "5")]
+    is_removed: bool,
 }
 
 const LEDGER: LedgerId = LedgerId(0);
@@ -111,17 +114,8 @@ impl LogCursor {
             let named = |error: io::Error| {
                 io::Error::new(error.kind(), format!("cannot open cursor {name}: {error}"))
             };
-            let (end, state) = State::load(&*log, name, start).await.map_err(named)?;
-            let cursor = Arc::new_cyclic(|this| Self {
-                log,
-                name: name.into(),
-                end,
-                state: Mutex::new(state),
-                writing: tokio::sync::Mutex::new(false),
-                dropped: watch::Sender::new(()),
-                runtime: Handle::current(),
-                this: this.clone(),
-            });
+            let stored = Checkpoint::load(&*log, name).await.map_err(named)?;
+            let cursor = Self::restore(log, name, stored, start).await.map_err(named)?;
             // The log may grow back, and then shows the loss no more.
             if cursor.needs_handshake() {
                 cursor.persist().await.map_err(|error| named(io::Error::other(error)))?;
@@ -135,8 +129,48 @@ impl LogCursor {
         })
     }
 
-    /// The first index that the log must keep for this cursor: the oldest message that is quarantined or not durably
-    /// acknowledged. After a lost tail it is the log's start, until replication continues.
+    /// A cursor that writes nothing and does not follow the log. `None` if none is stored.
+    pub(super) async fn inspect(log: Arc<dyn Log>, name: &str) -> io::Result<Option<Arc<Self>>> {
+        match Checkpoint::load(&*log, name).await?.filter(|stored| !stored.is_removed) {
+            None => Ok(None),
+            stored => Self::restore(log, name, stored, StartAt::Earliest).await.map(Some),
+        }
+    }
+
+    async fn restore(
+        log: Arc<dyn Log>,
+        name: &str,
+        stored: Option<Checkpoint>,
+        start: StartAt,
+    ) -> io::Result<Arc<Self>> {
+        let (end, state) = State::load(&*log, name, stored, start).await?;
+        Ok(Arc::new_cyclic(|this| Self {
+            log,
+            name: name.into(),
+            end,
+            state: Mutex::new(state),
+            writing: tokio::sync::Mutex::new(false),
+            dropped: watch::Sender::new(()),
+            runtime: Handle::current(),
+            this: this.clone(),
+        }))
+    }
+
+    /// The checkpoint that removes this cursor. The remote knows its numbers, so the next cursor has to continue them.
+    pub(super) fn tombstone(&self) -> Vec<u8> {
+        let state = self.state.lock();
+        let Progress { incarnation, revision, sessions_after, .. } = *state.machine.progress();
+        let progress = Progress { incarnation, revision, sessions_after, ..Progress::default() };
+        checkpoint::encode(&Checkpoint {
+            owner: state.owner,
+            progress: progress.to_properties(),
+            is_removed: true,
+            ..Checkpoint::default()
+        })
+    }
+
+    /// The first index that the log must keep for this cursor: the oldest message that is quarantined, lost at the remote
+    /// or not durably acknowledged. After a lost tail it is the log's start, until replication continues.
     pub fn retain_from(&self) -> u64 {
         let state = self.state.lock();
         state.stored_floor.min(state.floor())
@@ -220,7 +254,7 @@ impl LogCursor {
         Found { from: first, messages: Err(error), is_lost: false }
     }
 
-    fn acknowledged_index(&self) -> u64 {
+    pub(super) fn acknowledged_index(&self) -> u64 {
         self.state.lock().acknowledged_index()
     }
 
@@ -266,6 +300,7 @@ impl LogCursor {
                 acknowledged,
                 progress: machine.progress().to_properties(),
                 tail: Some(*tail),
+                is_removed: false,
             };
             (
                 record,
@@ -290,18 +325,28 @@ impl LogCursor {
     }
 }
 
+impl Checkpoint {
+    async fn load(log: &dyn Log, name: &str) -> io::Result<Option<Self>> {
+        let stored = callback::run("Log::load_checkpoint", || log.load_checkpoint(name)).await??;
+        stored.as_deref().map(checkpoint::decode).transpose()
+    }
+}
+
 impl State {
     async fn load(
         log: &dyn Log,
         name: &str,
+        stored: Option<Checkpoint>,
         start: StartAt,
     ) -> io::Result<(watch::Receiver<u64>, Self)> {
-        let stored = callback::run("Log::load_checkpoint", || log.load_checkpoint(name)).await??;
         let end = callback::call("Log::end", || log.end())?;
         let log_end = *end.borrow();
-        let Checkpoint { owner, acknowledged, progress, tail } = match stored {
-            Some(stored) => checkpoint::decode(&stored)?,
-            None => Checkpoint { acknowledged: index_of(log, start, log_end)?, ..<_>::default() },
+        let Checkpoint { owner, acknowledged, progress, tail, .. } = match stored {
+            Some(stored) if !stored.is_removed => stored,
+            removed => Checkpoint {
+                acknowledged: index_of(log, start, log_end)?,
+                ..removed.unwrap_or_default()
+            },
         };
         let progress = Progress::from_properties(progress).map_err(checkpoint::invalid)?;
         let mut tail = tail.unwrap_or_else(|| Tail::at(acknowledged));
@@ -330,9 +375,14 @@ impl State {
     }
 
     fn floor(&self) -> u64 {
-        let quarantined = self.machine.progress().kept.keys().next().map(|at| at.entry.get());
+        let progress = self.machine.progress();
+        let quarantined = progress.kept.keys().next().map(|at| at.entry.get());
+        // A resend first compares the remote's last message with the log.
+        let last_kept = || failback::last_kept(progress).ok().flatten();
+        let lost = progress.loss.map(|_| last_kept().map_or(0, |kept| kept.entry.get()));
         quarantined
             .into_iter()
+            .chain(lost)
             .chain(self.tail.retained())
             .fold(self.acknowledged_index(), u64::min)
     }
@@ -612,7 +662,7 @@ impl fmt::Debug for LogCursor {
     }
 }
 
-const fn position(index: u64) -> Position {
+pub(super) const fn position(index: u64) -> Position {
     Position::new(LEDGER, EntryId(index))
 }
 

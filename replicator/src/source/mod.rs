@@ -3,7 +3,8 @@
 //! | Your log is | Use |
 //! |---|---|
 //! | A managed ledger | [`ManagedCursor`](georepl_cursor::ManagedCursor) |
-//! | A sequence of plain messages | Implement [`Log`], and open a [`LogCursor`] |
+//! | One of a broker's many topics | Implement [`Log`] and [`Logs`], and use `georepl::Manager::for_logs` |
+//! | A single sequence of plain messages | Implement [`Log`], and open a [`LogCursor`] |
 //! | Anything else | Implement [`LogSource`] |
 //!
 //! [`check_source`](crate::conformance::check_source) tests a source.
@@ -103,10 +104,14 @@ mod holes;
 mod interface;
 mod log;
 mod log_cursor;
+mod logs;
 mod managed;
 mod tail;
+pub(crate) mod topic_log;
 
 pub use interface::{Fetched, LogSource, ProgressUpdate, Scan, SourceError};
 pub use log::Log;
 pub use log_cursor::LogCursor;
+pub use logs::{AppendLog, BatchLimit, Logs};
 pub(crate) use managed::timestamp_ms;
+pub(crate) use topic_log::TopicLog;

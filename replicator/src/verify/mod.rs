@@ -18,6 +18,7 @@ mod scan;
 pub(crate) use self::content::{ENTRIES_MAX, RestoredEntries};
 #[doc(hidden)]
 pub use self::passes::Passes;
+pub(crate) use self::record::MessageDigest;
 #[doc(hidden)]
 pub use self::record::Series;
 pub use self::report::{Finding, FindingKind, Report};

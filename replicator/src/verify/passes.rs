@@ -27,6 +27,7 @@ pub struct Passes {
     source: Arc<Source>,
     done: BTreeSet<Series>,
     report: Report,
+    digest_of: fn(&Facts<'_>) -> Digest,
 }
 
 #[derive(Debug)]
@@ -82,7 +83,17 @@ impl Passes {
             unplaced,
             found,
         };
-        Self { source: Arc::new(source), done: BTreeSet::new(), report: Report::default() }
+        Self {
+            source: Arc::new(source),
+            done: BTreeSet::new(),
+            report: Report::default(),
+            digest_of: Digest::of,
+        }
+    }
+
+    /// For a remote that [stores plain messages](CopyReader::stores_messages).
+    pub fn compare_messages(&mut self) {
+        self.digest_of = Digest::of_messages;
     }
 
     /// Makes a cursor's progress expect the entries of other clusters at the remote.
@@ -146,7 +157,7 @@ impl Passes {
         on_pair: impl FnMut(&Original, &Copied),
     ) -> Result<(), VerifyError> {
         let (is_first, source) = (self.done.is_empty(), self.source.clone());
-        let originals = select_originals(entries, move |position, facts| {
+        let originals = select_originals(entries, self.digest_of, move |position, facts| {
             let (found, position, expectation) = source.original(position, facts)?;
             if found != series && expectation != Expectation::Optional {
                 source.found.lock().insert(found);

@@ -3,7 +3,8 @@
 use georepl_cursor::Position;
 use sha2::{Digest as _, Sha256};
 
-use crate::message::Facts;
+use crate::message::{Facts, Message};
+use crate::producer::MARK_PROPERTY;
 
 /// The SHA-256 of an entry's payload and of the metadata that replication does not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -19,6 +20,14 @@ impl Digest {
         Self(digest.finalize().into())
     }
 
+    /// Of the fields that a [`Message`] has. An entry that does not decode has no copy in a plain log.
+    pub(crate) fn of_messages(facts: &Facts<'_>) -> Self {
+        let mut digest = MessageDigest::default();
+        let messages = Message::decode(facts.frame().bytes().clone()).unwrap_or_default();
+        messages.into_iter().for_each(|message| digest.add(message));
+        digest.finish()
+    }
+
     /// Of the producer's name, the sequence ID and the publish time, which compaction does not change.
     #[doc(hidden)]
     pub fn of_send(facts: &Facts<'_>) -> Self {
@@ -27,6 +36,24 @@ impl Digest {
         let fields = facts.invariant_fields().filter(|field| (1..=3).contains(&(field[0] >> 3)));
         fields.for_each(|field| digest.update(field));
         Self(digest.finalize().into())
+    }
+}
+
+/// Computes [`Digest::of_messages`] one message at a time. Peers compare the result, so it must never change.
+#[derive(Default)]
+pub(crate) struct MessageDigest(Sha256);
+
+impl MessageDigest {
+    pub(crate) fn add(&mut self, mut message: Message) {
+        message.origin = None;
+        message.properties.remove(MARK_PROPERTY);
+        let encoded = message.encode("", 0);
+        self.0.update((encoded.len() as u64).to_be_bytes());
+        self.0.update(encoded);
+    }
+
+    pub(crate) fn finish(self) -> Digest {
+        Digest(self.0.finalize().into())
     }
 }
 

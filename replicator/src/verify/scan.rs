@@ -29,8 +29,8 @@ pub type Stored = (Position, Bytes);
 const READ_ENTRIES: u64 = 1000;
 const READ_BYTES: u64 = 1 << 20;
 
-/// A remote that can list what it has received. `georepl::Region`, `PeerRemote` and `PulsarRemote`
-/// implement it.
+/// A remote that can list what it has received. `georepl::Region`, `PeerRemote`, `PulsarRemote` and
+/// `LogRemote` implement it.
 #[async_trait]
 pub trait CopyReader: Send + Sync {
     /// Scans the copies from `source`, up to the topic's current end. Creates nothing; a topic that
@@ -39,6 +39,15 @@ pub trait CopyReader: Send + Sync {
     /// # Errors
     /// [`VerifyError`].
     async fn copies(&self, source: &Source) -> Result<Scan<Copied>, VerifyError>;
+
+    /// Whether the remote stores plain messages, so that its digests cover only the fields of a `Message`.
+    ///
+    /// # Errors
+    /// [`VerifyError`].
+    #[doc(hidden)]
+    async fn stores_messages(&self, _cluster: &Arc<str>) -> Result<bool, VerifyError> {
+        Ok(false)
+    }
 
     /// How the remote's topic differs beside its entries. The source's has so many `partitions`, or 0.
     ///
@@ -132,7 +141,7 @@ pub fn originals(
     remote: Arc<str>,
     mark_delete: Option<Position>,
 ) -> Scan<Original> {
-    select_originals(source, move |position, facts| {
+    select_originals(source, Digest::of, move |position, facts| {
         let is_sent = decide(facts, &remote) == Verdict::Send;
         is_sent.then(|| (position, expectation(facts, position, mark_delete)))
     })
@@ -141,11 +150,12 @@ pub fn originals(
 /// `select` returns the position by which an entry's copies name it.
 pub(super) fn select_originals(
     source: Scan<Stored>,
+    digest_of: fn(&Facts<'_>) -> Digest,
     select: impl Fn(Position, &Facts<'_>) -> Option<(Position, Expectation)> + Send + 'static,
 ) -> Scan<Original> {
     let entries = summarize(source, move |position, facts| {
         let (position, expectation) = select(position, facts)?;
-        let (digest, stored_ms) = (Digest::of(facts), stored_ms(facts));
+        let (digest, stored_ms) = (digest_of(facts), stored_ms(facts));
         Some(Item::Entry(Original { position, digest, expectation, stored_ms }))
     });
     stream::iter([Ok(vec![Item::Trimmed])]).chain(entries).boxed()

@@ -216,6 +216,12 @@ impl CopyReader for PeerRemote {
         Ok(batches.boxed())
     }
 
+    async fn stores_messages(&self, cluster: &Arc<str>) -> Result<bool, VerifyError> {
+        let source = Source { cluster: cluster.clone(), topic: "".into() };
+        let announced = |connection: Arc<Connection>| async move { Ok(connection.stores_messages) };
+        Ok(self.on_any_host(&source, announced).await?)
+    }
+
     async fn read_watermark(
         &self,
         source: &Source,

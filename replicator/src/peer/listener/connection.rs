@@ -156,12 +156,14 @@ impl Connection {
         self.driver.set_target_window_size(buffer_bytes);
         let listed = listener.destination.list_watermarks(&peer.cluster, &[]).await;
         let lists_watermarks = !matches!(listed, Ok(None));
+        let stores_messages = listener.destination.stores_messages(&peer.cluster).await == Ok(true);
         let welcome = Welcome {
             version,
             cluster: own.to_owned(),
             frame_bytes,
             buffer_bytes,
             lists_watermarks,
+            stores_messages,
         };
         self.writer.0.send_data(wire::encode_message(&Message::Welcome(welcome)), false)?;
         Ok(peer)

@@ -54,6 +54,7 @@ pub fn samples() -> Vec<Bytes> {
             frame_bytes: 8 << 20,
             buffer_bytes: 128 << 20,
             lists_watermarks: false,
+            stores_messages: false,
         }),
         Message::Heartbeat(true),
         Message::Refused("refused".into()),

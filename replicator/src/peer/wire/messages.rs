@@ -101,6 +101,9 @@ pub(in crate::peer) struct Welcome {
     /// Whether the listener knows [`Message::ListWatermarks`].
     #[prost(bool, tag = "5")]
     pub(in crate::peer) lists_watermarks: bool,
+    /// Whether the digests in [`Message::Copies`] cover only the fields of a plain message.
+    #[prost(bool, tag = "6")]
+    pub(in crate::peer) stores_messages: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
