@@ -41,7 +41,7 @@
 //! | Replicate topics by rules, and monitor them | [`Manager`], [`Rules`](manager::Rules), [`Snapshot`](manager::Snapshot) |
 //! | Replicate to this process, another machine or Pulsar | [`Remote`](manager::Remote), `peer`, `manager::PulsarTarget` |
 //! | Find out why replication is stalled; seek, skip or delete | [`Admin`] |
-//! | Replicate from or to your own log | [`replicator::source`], [`LogWriter`](replicator::LogWriter) |
+//! | Replicate from and to a broker's own logs | [`Manager::for_logs`], [`Logs`](replicator::source::Logs), `peer::listen_for` |
 //!
 //! A topic is a chain of replicated ledgers on bookies ([`storage`]), and is read through cursors
 //! ([`cursor`]). A [`replicator`] publishes what a cursor reads to a remote cluster, and

@@ -1,4 +1,4 @@
-//! Replication between regions on different machines.
+//! Replication between regions or brokers on different machines.
 //!
 //! ```
 //! use std::sync::Arc;
@@ -33,8 +33,8 @@ pub use georepl_replicator::peer::{
 };
 use georepl_replicator::verify::{Copied, CopyReader, Scan, VerifyError};
 use georepl_replicator::{
-    EmbeddedRemote, OpenError, OpenedSession, Opening, Outgoing, Prepared, RemoteProducer,
-    RemoteSession, SessionEvents, Source,
+    EmbeddedRemote, LogRemote, OpenError, OpenedSession, Opening, Outgoing, Prepared,
+    RemoteProducer, RemoteSession, SessionEvents, Source,
 };
 use georepl_storage::BookieTransport;
 
@@ -47,6 +47,52 @@ use crate::region::Region;
 /// [`ErrorKind::InvalidInput`] for invalid settings, or the address cannot be bound.
 pub async fn listen(region: Arc<Region>, config: ListenerConfig) -> Result<PeerListener, Error> {
     Ok(PeerListener::bind(Arc::new(RegionDestination(region)), config).await?)
+}
+
+/// Lets peers replicate into a broker's own logs. `name` is the name of the broker's cluster. `remote` comes from
+/// [`Manager::log_remote`](crate::Manager::log_remote) or [`LogRemote::new`].
+///
+/// # Errors
+/// As for [`listen`].
+pub async fn listen_for(
+    name: &str,
+    remote: Arc<LogRemote>,
+    config: ListenerConfig,
+) -> Result<PeerListener, Error> {
+    Ok(PeerListener::bind(Arc::new(LogDestination { name: name.into(), remote }), config).await?)
+}
+
+struct LogDestination {
+    name: String,
+    remote: Arc<LogRemote>,
+}
+
+impl Destination for LogDestination {
+    fn name(&self) -> &str {
+        &self.name
+    }
+}
+
+#[async_trait]
+impl RemoteProducer for LogDestination {
+    async fn open(
+        &self,
+        opening: Opening,
+        events: SessionEvents,
+    ) -> Result<OpenedSession, OpenError> {
+        self.remote.open(opening, events).await
+    }
+}
+
+#[async_trait]
+impl CopyReader for LogDestination {
+    async fn copies(&self, source: &Source) -> Result<Scan<Copied>, VerifyError> {
+        self.remote.copies(source).await
+    }
+
+    async fn stores_messages(&self, cluster: &Arc<str>) -> Result<bool, VerifyError> {
+        self.remote.stores_messages(cluster).await
+    }
 }
 
 struct RegionDestination(Arc<Region>);

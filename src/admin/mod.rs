@@ -29,7 +29,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use futures::{FutureExt, StreamExt, stream};
-use georepl_cursor::{ManagedCursor, ManagedLedger};
+use georepl_cursor::ManagedLedger;
+use georepl_replicator::source::LogSource;
 use georepl_replicator::{EmbeddedTopic, position_text as text};
 
 #[cfg(feature = "pulsar")]
@@ -65,7 +66,7 @@ pub use crate::source::{Arrival, CursorMove, Mode};
 /// The number of topics that an operation inspects concurrently.
 const CONCURRENT_TOPICS: usize = 32;
 
-/// The administration of one region or Pulsar source. Clones are cheap.
+/// The administration of one region, Pulsar source or broker's logs. Clones are cheap.
 ///
 /// It is built from the region's [`Manager`], because a change to a cursor has to go through the
 /// replicator that is using it. Operations work the same whether or not a replication runs.
@@ -113,7 +114,7 @@ impl Admin {
     }
 
     /// The region, as [`Manager::region`] returns it. Prefer [`try_region`](Self::try_region),
-    /// which fails for a Pulsar source.
+    /// which fails for another source.
     pub fn region(&self) -> &Arc<Region> {
         self.manager.region()
     }
@@ -121,7 +122,7 @@ impl Admin {
     /// Refuses an operation that works only on a region.
     ///
     /// # Errors
-    /// [`InvalidInput`](crate::ErrorKind::InvalidInput) if the source is a Pulsar cluster.
+    /// [`InvalidInput`](crate::ErrorKind::InvalidInput) if the source is no region.
     #[doc(hidden)]
     pub fn require_region(&self) -> Result<(), Error> {
         self.try_region().map(drop)
@@ -130,13 +131,19 @@ impl Admin {
     /// The source region.
     ///
     /// # Errors
-    /// [`InvalidInput`](crate::ErrorKind::InvalidInput) if the source is a Pulsar cluster.
+    /// [`InvalidInput`](crate::ErrorKind::InvalidInput) if the source is no region.
     pub fn try_region(&self) -> Result<&Arc<Region>, Error> {
         self.source().region().ok_or_else(|| {
-            Error::invalid(
-                "a Pulsar cluster is not a region; it supports replicate, cutover, verify, check, status, why, \
-                 seek, skip, clear, pause, resume, remote and topic list, and has no quarantine",
-            )
+            Error::invalid(match self.source().logs() {
+                Some(_) => {
+                    "this operation needs a region's ledgers, and the source is a broker's own logs; the broker \
+                     reads, trims and deletes those itself, with Manager::retain_from and Manager::release_topic"
+                }
+                None => {
+                    "a Pulsar cluster is not a region; it supports replicate, cutover, verify, check, status, why, \
+                     seek, skip, clear, pause, resume, remote and topic list, and has no quarantine"
+                }
+            })
         })
     }
 
@@ -176,13 +183,18 @@ impl Admin {
         Ok(partitions.buffered(CONCURRENT_TOPICS).concat().await)
     }
 
+    /// For an operation that a region and a Pulsar source support.
+    fn refuse_logs(&self) -> Result<(), Error> {
+        self.source().logs().map_or(Ok(()), |_| self.require_region())
+    }
+
     fn source(&self) -> &dyn TopicSource {
         self.manager.source()
     }
 
     /// Makes a parked replication read its cursor again. A Pulsar source disconnects it instead.
     fn announce_change(&self, access: &Access) {
-        if self.source().region().is_some() {
+        if !self.source().is_pulsar() {
             access.announce_change();
         }
     }
@@ -197,8 +209,11 @@ impl Admin {
         topic: &str,
         remote: &str,
         mode: Mode,
-    ) -> Result<Arc<ManagedCursor>, Error> {
-        lookup::cursor_for(&self.topic_for(topic, mode).await?, remote, mode).await
+    ) -> Result<Arc<dyn LogSource>, Error> {
+        if let Some(logs) = self.source().logs() {
+            return Ok(logs.cursor((topic, remote), mode).await?);
+        }
+        Ok(lookup::cursor_for(&self.topic_for(topic, mode).await?, remote, mode).await?)
     }
 
     /// Runs `inspect` for each of the topics, or for all if none is given, and keeps their order. A
@@ -224,13 +239,13 @@ impl Admin {
 }
 
 impl Admin {
-    /// Limits a read of a region. A Pulsar source limits each request, and queues them.
+    /// Limits a read of local storage. A Pulsar source limits each request, and queues them.
     async fn unless_stalled<T>(
         &self,
         read: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
         const SECONDS: u64 = 60;
-        let timeout = self.source().region().map_or(u64::MAX, |_| SECONDS);
+        let timeout = if self.source().is_pulsar() { u64::MAX } else { SECONDS };
         let read = tokio::time::timeout(std::time::Duration::from_secs(timeout), read);
         read.await.unwrap_or_else(|_| {
             let cause =

@@ -66,6 +66,7 @@ impl Admin {
         partitions: &[String],
         named: Option<&[String]>,
     ) -> Result<(), Error> {
+        self.refuse_logs()?;
         if !partitions.is_empty() {
             self.for_topics(partitions, |topic| async move { sync.examine(&topic).await }.boxed())
                 .await?;

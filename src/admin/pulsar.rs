@@ -50,6 +50,7 @@ impl Admin {
         topics: &'a [String],
     ) -> BoxFuture<'a, Result<Vec<Finding>, Error>> {
         Box::pin(async move {
+            self.refuse_logs()?;
             let all = self.topics().await?;
             names.check_all(if topics.is_empty() { &all } else { topics })?;
             let counts = partition_counts(&all);
@@ -85,7 +86,7 @@ impl Admin {
         if let Some(remote) = remote
             && let Ok(cursor) = self.cursor_for(&needs.topic, remote, Mode::DryRun).await
         {
-            at = cursor.mark_delete_offset();
+            at = cursor.acknowledged();
         }
         let (end, splicer) = (ledger.end(), Splicer::new(self.manager.name()));
         while at.max(ledger.start()) < end {

@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::{StreamExt, stream};
-use georepl_cursor::{Kept, ManagedCursor, ManagedLedger, Position, StartAt};
+use georepl_cursor::{Kept, Position};
 use georepl_replicator::Change;
 use georepl_replicator::message::Frame;
+use georepl_replicator::source::{Fetched, LogSource};
 use serde::{Deserialize, Serialize};
 
 use super::{Admin, text};
@@ -15,7 +17,6 @@ use crate::finding::quote;
 use crate::manager::Cause;
 use crate::manager::slots::Access;
 use crate::source::Mode;
-use crate::source::region::moves::record_start;
 
 const CONCURRENT_READS: usize = 32;
 
@@ -94,7 +95,7 @@ impl Admin {
                 Kept::Sending => QuarantineState::Sending,
                 Kept::InDoubt => QuarantineState::InDoubt,
             };
-            QuarantinedEntry { position, state, reason: defect(cursor.ledger(), position).await }
+            QuarantinedEntry { position, state, reason: defect(&*cursor, position).await }
         });
         Ok(stream::iter(entries).buffered(CONCURRENT_READS).collect().await)
     }
@@ -111,17 +112,17 @@ impl Admin {
         mode: Mode,
     ) -> Result<(), Error> {
         let (access, cursor) = self.find_quarantined(topic, remote, position, mode).await?;
-        if let Err(error) = cursor.ledger().read_at(position).await {
+        if let Err(error) = read(&*cursor, position).await {
             return Err(Error::other(format!(
                 "{position} of {topic} stays in quarantine because it is unreadable: {error}; \
-                 restore its bookies and release it again, or discard it"
+                 restore its storage and release it again, or discard it"
             )));
         }
         if mode.applies() {
-            record_start(&cursor, StartAt::Position(position)).await?;
+            self.source().record_release((topic, remote), position).await?;
             match access.replicator() {
                 Some(it) => it.release(position).await.map_err(Error::other)?,
-                None => store(&access, &cursor, Change::Release(position)).await?,
+                None => store(&access, &*cursor, Change::Release(position)).await?,
             }
             tracing::warn!(topic, remote, %position, "an operator released a quarantined entry");
         }
@@ -144,7 +145,7 @@ impl Admin {
         if mode.applies() {
             match access.replicator() {
                 Some(it) => it.discard(position).await.map_err(Error::other)?,
-                None => store(&access, &cursor, Change::Discard(position)).await?,
+                None => store(&access, &*cursor, Change::Discard(position)).await?,
             }
             tracing::warn!(topic, remote, %position, "an operator discarded a quarantined entry");
             self.manager.report_dropped((topic, remote), Cause::Discard, 1).await;
@@ -158,7 +159,7 @@ impl Admin {
         remote: &str,
         position: Position,
         mode: Mode,
-    ) -> Result<(Access, Arc<ManagedCursor>), Error> {
+    ) -> Result<(Access, Arc<dyn LogSource>), Error> {
         // Taken first, so that the cursor is not one that a replication is closing.
         let access = self.manager.slots().access(topic, remote).await?;
         let cursor = self.cursor_for(topic, remote, mode).await?;
@@ -172,16 +173,24 @@ impl Admin {
     }
 }
 
-async fn store(access: &Access, cursor: &ManagedCursor, change: Change) -> Result<(), Error> {
+async fn store(access: &Access, cursor: &dyn LogSource, change: Change) -> Result<(), Error> {
     access.announce_change();
-    cursor.store_progress(|progress| change.apply(progress)).await.map_err(Error::other)
+    Ok(cursor.store(&|progress| change.apply(progress)).await?)
 }
 
-async fn defect(ledger: &ManagedLedger, position: Position) -> Option<String> {
-    match ledger.read_at(position).await {
+async fn read(cursor: &dyn LogSource, position: Position) -> Result<Bytes, Error> {
+    match cursor.fetch(position).await? {
+        Fetched::Entry(entry) => Ok(entry),
+        Fetched::Lost(cause) => Err(Error::other(cause)),
+        _ => Err(Error::other("the topic no longer has it")),
+    }
+}
+
+async fn defect(cursor: &dyn LogSource, position: Position) -> Option<String> {
+    match read(cursor, position).await {
         Err(error) => Some(format!("the entry is unreadable: {error}")),
         Ok(entry) => {
-            let parsed = Frame::parse(entry.payload).and_then(|frame| frame.facts().map(drop));
+            let parsed = Frame::parse(entry).and_then(|frame| frame.facts().map(drop));
             parsed.err().map(|error| format!("the entry is not a valid message: {error}"))
         }
     }

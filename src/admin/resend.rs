@@ -3,35 +3,28 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use georepl_cursor::{ManagedLedger, Position, ReadError, StartAt};
+use georepl_cursor::{ManagedLedger, Position, Progress, ReadError, StartAt};
 use georepl_replicator::__private::{Fallback, Received, Standing, checksum_of};
 use georepl_replicator::failback;
+use georepl_replicator::source::LogSource;
 
 use super::Admin;
 use super::remotes::RemoteChange;
 use crate::error::{Error, ErrorKind};
 use crate::finding::counted;
 use crate::manager::Remote;
-use crate::manager::watermarks::{Answer, ask, record};
+use crate::manager::watermarks::{Answer, Checked, ask, record};
 use crate::region::{Action, Contact, Request};
 use crate::source::region::{lookup, loss, moves};
-use crate::source::{Link, Mode, Move};
+use crate::source::{Link, Mode, Move, Resend};
 
 /// A handshake can change the cursor between a question and its record.
 const QUESTIONS_MAX: usize = 3;
 
-/// The seek that resends one topic.
-struct Plan {
-    to: StartAt,
-    entries: u64,
-    /// An estimate of the lost entries that the source has deleted.
-    deleted: u64,
-}
-
 impl Admin {
     /// Asks the remote what it has of these topics, or of all if none is given, and seeks each to the
     /// first entry that the remote has lost. The report has those entries as its `backlog`. The source
-    /// must be a region.
+    /// must be a region or a broker's logs.
     ///
     /// It asks the [`Remote`] that the manager has last replicated to under this name, so keep that value.
     /// A topic that it cannot ask about is among the report's `failed`. Without such a remote, it still
@@ -45,7 +38,9 @@ impl Admin {
         topics: &[String],
         mode: Mode,
     ) -> Result<RemoteChange, Error> {
-        self.try_region()?;
+        if self.source().is_pulsar() {
+            self.try_region()?;
+        }
         let (mut report, _) = self.plan_change(remote, topics).await?;
         let topics = std::mem::take(&mut report.changed);
         let answers = &self.ask(remote, &topics).await;
@@ -128,7 +123,7 @@ impl Admin {
         if cursor.progress().loss.is_none() {
             return Ok(false);
         }
-        cursor.store_progress(failback::announce_resend).await?;
+        cursor.store(&failback::announce_resend).await?;
         self.move_with(&access, link, Move::Seek(plan.to), Mode::Force).await.map(|_| true)
     }
 
@@ -153,10 +148,10 @@ impl Admin {
     async fn ask(&self, remote: &str, topics: &[String]) -> BTreeMap<String, Answer> {
         let own = self.remote.as_deref().filter(|it| it.name() == remote).cloned();
         let remote = own.or_else(|| self.manager.watches().last_used(remote));
-        let Some((region, remote)) = self.source().region().zip(remote) else {
+        let Some(remote) = remote.filter(|_| !self.source().is_pulsar()) else {
             return BTreeMap::new();
         };
-        let answers = ask(region, &remote, topics, Fallback::Handshakes).await;
+        let answers = ask(self.source(), &remote, topics, Fallback::Handshakes).await;
         topics.iter().cloned().zip(answers).collect()
     }
 
@@ -167,7 +162,7 @@ impl Admin {
         for _ in 0..QUESTIONS_MAX {
             let answer = self.ask(remote, &[topic.to_owned()]).await.remove(topic);
             let Some(Ok(Some(checked))) = &answer else { return Ok(answer) };
-            if record(self.try_region()?, self.manager.slots(), link, checked).await? {
+            if record(self.source(), self.manager.slots(), link, checked).await? {
                 return Ok(answer);
             }
         }
@@ -199,16 +194,16 @@ impl Admin {
         if topics.is_empty() {
             return Ok(Vec::new());
         }
-        let region = self.try_region()?;
         let store = |topic: String| {
             Box::pin(async move {
-                match answers.get(&topic) {
-                    // Another daemon asks by itself.
-                    Some(Ok(Some(checked))) if region.other_owner(&topic).await.is_none() => {
-                        record(region, self.manager.slots(), (&topic, remote), checked).await.err()
-                    }
-                    _ => None,
+                let Some(Ok(Some(checked))) = answers.get(&topic) else { return None };
+                // Another daemon asks by itself.
+                if let Some(region) = self.source().region()
+                    && region.other_owner(&topic).await.is_some()
+                {
+                    return None;
                 }
+                record(self.source(), self.manager.slots(), (&topic, remote), checked).await.err()
             })
         };
         self.for_topics(topics, store).await
@@ -219,20 +214,31 @@ impl Admin {
         &self,
         (topic, remote): Link<'_>,
         answer: Option<&Answer>,
-    ) -> Result<Option<Plan>, Error> {
-        let region = self.try_region()?;
+    ) -> Result<Option<Resend>, Error> {
         let checked = match answer {
             Some(Ok(None)) => return Ok(None),
             Some(Ok(checked)) => checked.as_ref(),
             Some(Err(error)) => return Err(error.clone()),
             None => None,
         };
+        let Some(logs) = self.source().logs() else {
+            return self.plan_in_region((topic, remote), checked).await;
+        };
+        let stored = logs.cursor((topic, remote), Mode::DryRun).await?.progress();
+        let progress = known_progress(stored, checked, remote)?;
+        logs.plan_resend((topic, remote), &progress, |kept| checksum_at(kept, checked)).await
+    }
+
+    async fn plan_in_region(
+        &self,
+        (topic, remote): Link<'_>,
+        checked: Option<&Checked>,
+    ) -> Result<Option<Resend>, Error> {
+        let region = self.try_region()?;
         let ledger = region.observe(topic).await?;
         let cursor = lookup::cursor_for(&ledger, remote, Mode::DryRun).await?;
-        let progress =
-            checked.map_or_else(|| cursor.progress(), |it| it.comparison.progress.clone());
+        let progress = known_progress(cursor.progress(), checked, remote)?;
         let kept = failback::last_kept(&progress).map_err(Error::other)?;
-        check_standing(checked.map(|it| it.comparison.standing), progress.loss.is_some(), remote)?;
 
         let is_empty =
             checked.is_some_and(|it| it.received.is_empty) && ledger.start() < ledger.end();
@@ -246,14 +252,14 @@ impl Admin {
         }
         let to = match kept.filter(|kept| !ledger.is_trimmed(*kept)) {
             Some(kept) => {
-                require_same_entry(&ledger, kept, checked.map(|it| &it.received)).await?;
+                require_same_entry(&ledger, kept, checksum_at(kept, checked)).await?;
                 StartAt::Position(Position::new(kept.ledger, kept.entry.next()))
             }
             None => StartAt::Earliest,
         };
         let entries = cursor.mark_delete_offset().since(moves::offset_of(&ledger, to)?);
         let deleted = loss::unrecoverable(&ledger, &progress).await.map_or(0, |it| it.1);
-        Ok(Some(Plan { to, entries, deleted }))
+        Ok(Some(Resend { to, entries, deleted }))
     }
 }
 
@@ -277,20 +283,32 @@ fn check_standing(standing: Option<Standing>, has_loss: bool, remote: &str) -> R
     Err(Error::other(cause))
 }
 
-/// A source that was restored from a backup has used its positions twice.
+/// The cursor's progress with the remote's answer, or else the `stored` one.
+fn known_progress(
+    stored: Progress,
+    checked: Option<&Checked>,
+    remote: &str,
+) -> Result<Progress, Error> {
+    let progress = checked.map_or(stored, |checked| checked.comparison.progress.clone());
+    failback::last_kept(&progress).map_err(Error::other)?;
+    let standing = checked.map(|checked| checked.comparison.standing);
+    check_standing(standing, progress.loss.is_some(), remote).map(|()| progress)
+}
+
+/// The checksum of the remote's last entry, if that is `kept`.
+fn checksum_at(kept: Position, checked: Option<&Checked>) -> Option<u32> {
+    let Received { watermark, checksum, .. } = checked?.received;
+    checksum.filter(|_| watermark.is_some_and(|last| last.position == kept))
+}
+
 async fn require_same_entry(
     topic: &ManagedLedger,
     kept: Position,
-    received: Option<&Received>,
+    theirs: Option<u32>,
 ) -> Result<(), Error> {
-    let at_kept = received.filter(|it| it.watermark.is_some_and(|it| it.position == kept));
-    let theirs = at_kept.and_then(|it| it.checksum);
     match topic.read_at(kept).await {
         Ok(own) if theirs.is_none_or(|theirs| theirs == checksum_of(&own.payload)) => Ok(()),
-        Ok(_) | Err(ReadError::NoSuchEntry { .. }) => Err(Error::other(
-            "the remote's last entry is from before a restore of this region; find the first missing \
-             entry with georepl verify, and seek to it",
-        )),
+        Ok(_) | Err(ReadError::NoSuchEntry { .. }) => Err(Error::other(Resend::OTHER_ENTRY)),
         Err(error) => Err(error.into()),
     }
 }

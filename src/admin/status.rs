@@ -20,10 +20,10 @@ use crate::finding::{Finding, counted};
 use crate::manager::State;
 use crate::region::ReplicaHealth;
 use crate::source::region::restores::describe_forgotten;
-use crate::source::{Arrival, CursorRecord, Depth};
+use crate::source::{Arrival, CursorRecord, Depth, logs};
 
-const HEALTHY_TOPIC_STATES: [&str; 4] =
-    ["LedgerOpened", "ClosingLedger", "Terminated", "OwnedElsewhere"];
+const HEALTHY_TOPIC_STATES: [&str; 5] =
+    ["LedgerOpened", "ClosingLedger", "Terminated", "OwnedElsewhere", logs::OPEN];
 
 /// The health of a region.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -185,7 +185,11 @@ impl Admin {
         Box::pin(async move {
             self.manager.watches().refresh().await;
             let is_named = !topics.is_empty();
-            let topics = self.partitions_of(topics).await?;
+            let mut topics = self.partitions_of(topics).await?;
+            if topics.is_empty() && self.source().logs().is_some() {
+                topics = self.topics().await?;
+            }
+            self.manager.await_contact(&topics).await;
             let replicas = match self.source().region() {
                 Some(region) => region.scan_replicas(&topics).await,
                 None => Arc::default(),
@@ -230,7 +234,7 @@ impl Admin {
                 && topics.iter().flat_map(|topic| &topic.cursors).all(CursorStatus::is_healthy);
             Ok(Status {
                 region: self.manager.name().to_string(),
-                pulsar: region.is_none(),
+                pulsar: self.source().is_pulsar(),
                 process: region.map(|_| std::process::id()),
                 healthy,
                 bookies,
@@ -332,6 +336,7 @@ impl Admin {
             };
         let mut warnings =
             Vec::from_iter(record.warning.map(|it| Finding::new("topic", it).topic(&*topic)));
+        warnings.extend(self.manager.unconfirmed(&topic));
         let mut cursors = Vec::from_iter(record.cursors.into_iter().map(CursorStatus::of));
         for (remote, stored, found) in replications {
             warnings.extend(stored.warning.clone().map(|it| it.topic(&*topic).remote(&*remote)));

@@ -150,6 +150,9 @@ impl Admin {
             #[cfg(feature = "pulsar")]
             state.subscriptions.into_iter().for_each(|positions| passes.require(positions));
             passes.allow_unplaced(unplaced);
+            if reader.stores_messages(&source.cluster).await? {
+                passes.compare_messages();
+            }
             if passes.has_skipped() {
                 let (entries, _) = self.source().originals(topic).await?;
                 let matched = passes.match_restored(entries, (reader, &source.topic)).await?;
@@ -183,9 +186,9 @@ impl Admin {
                 Some(Err(_)) | None => {}
             }
             if state.progress.loss.is_some() {
-                let remedy = match self.source().region() {
-                    Some(_) => "georepl resend sends them again",
-                    None => "the next replication reports where to seek",
+                let remedy = match self.source().is_pulsar() {
+                    false => "georepl resend sends them again",
+                    true => "the next replication reports where to seek",
                 };
                 report
                     .problems

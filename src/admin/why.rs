@@ -138,7 +138,7 @@ impl Admin {
             }
             (it.remote().to_owned(), ReplicationRecord::default(), found)
         };
-        let is_outage = error.kind() == ErrorKind::Unreachable && self.source().region().is_none();
+        let is_outage = error.kind() == ErrorKind::Unreachable && self.source().is_pulsar();
         (is_outage && !running.is_empty()).then(|| running.iter().map(assess).collect())
     }
 

@@ -84,7 +84,8 @@ impl Context {
         let source = self.source.clone();
         check_topic_name(&topic).map_err(Error::invalid)?;
         remote.check(source.name(), &options)?;
-        options.check(source.region().is_none())?;
+        options.check_for(&*source)?;
+        remote.check_for(&*source)?;
         let create = || {
             let metrics = self.metrics.replication(source.name(), remote.name(), &topic);
             let (names, limiter) =
@@ -116,6 +117,7 @@ impl Context {
     }
 
     fn watch(self: &Arc<Self>, remote: &Remote) -> Option<Arc<RemoteWatch>> {
+        self.watches.note_used(remote);
         let (region, context) = (self.source.region()?, Arc::downgrade(self));
         let may_own =
             move |topic: &str| context.upgrade().is_some_and(|it| it.accepts(topic) == Ok(true));

@@ -23,8 +23,8 @@ const UNMATCHED_SPACING: Duration = Duration::from_millis(100);
 
 /// Reports the topics of a source as they are created and deleted.
 ///
-/// Changes by this process are reported at once. On BookKeeper and Pulsar it also lists the topics
-/// periodically, to find the changes of other processes.
+/// Changes by this process are reported at once. On BookKeeper, on Pulsar and for a broker's own logs
+/// it also lists the topics periodically, to find the other changes.
 ///
 /// A topic that this process creates is not trimmed until [`changed`](Self::changed) has returned it
 /// and is called again. Start its replications in between.
@@ -33,7 +33,7 @@ pub struct TopicWatch {
     /// A Pulsar source lists only these.
     patterns: Vec<Pattern>,
     interval: Arc<Mutex<Duration>>,
-    /// `None` for a Pulsar source.
+    /// Only a region has them.
     events: Option<UnboundedReceiver<TopicEvent>>,
     topics: BTreeSet<Arc<str>>,
     /// For the new topic that the caller is handling.
@@ -66,7 +66,7 @@ impl TopicWatch {
     /// permissions. A region lists all its topics. Returns whether the listing changes.
     pub fn restrict(&mut self, patterns: Vec<Pattern>) -> bool {
         let globs = |patterns: &[Pattern]| Vec::from_iter(patterns.iter().map(Pattern::to_string));
-        let changes = self.events.is_none() && globs(&patterns) != globs(&self.patterns);
+        let changes = self.context.source.is_pulsar() && globs(&patterns) != globs(&self.patterns);
         self.patterns = patterns;
         self.rescan();
         changes
@@ -127,7 +127,7 @@ impl TopicWatch {
 /// earlier process may have had a rule for them, and may still be running. It does not return.
 pub(super) async fn survey_unmatched(context: &Context) {
     let mut anchored = Vec::<Arc<str>>::new();
-    while context.source.region().is_none() {
+    while context.source.is_pulsar() {
         sleep(UNMATCHED_DELAY).await;
         let patterns = context.patterns.lock().clone();
         let namespaces = Vec::from_iter(patterns.iter().map(Pattern::widened));

@@ -16,6 +16,7 @@ mod context;
 mod discovery;
 mod job;
 mod log_limit;
+mod logs;
 mod losses;
 mod monitor;
 mod names;
@@ -91,8 +92,8 @@ const SCAN_INTERVAL_MIN: Duration = Duration::from_millis(10);
 /// The log target of the warnings that no progress report shows. `replicate --follow` prints them.
 const NOTICES: &str = "georepl::manager::notices";
 
-/// Supervises the replications of one region or Pulsar cluster. Create one manager for each, and
-/// clone it.
+/// Supervises the replications of one region, Pulsar cluster or [broker's logs](Self::for_logs). Create
+/// one manager for each, and clone it.
 ///
 /// A replication runs until it is stopped, whether or not its caller keeps the [`Replication`]
 /// handle. Dropping the last clone of the manager stops all replications without waiting for them.
@@ -104,7 +105,7 @@ struct Inner {
     scan_interval: Arc<Mutex<Duration>>,
     /// It runs from the first `apply` until the shutdown.
     reconciler: Mutex<Option<Reconciler>>,
-    /// What [`Manager::region`] returns for a Pulsar source.
+    /// What [`Manager::region`] returns for another source.
     placeholder: OnceLock<Arc<Region>>,
 }
 
@@ -116,7 +117,7 @@ impl Manager {
 
     /// Whether the source is a Pulsar cluster.
     pub fn has_pulsar_source(&self) -> bool {
-        self.source().region().is_none()
+        self.source().is_pulsar()
     }
 
     fn with(source: Arc<dyn TopicSource>) -> Self {
@@ -128,14 +129,14 @@ impl Manager {
         }))
     }
 
-    /// The source region. For a Pulsar source it is an empty region in memory, with the cluster's
+    /// The source region. For another source it is an empty region in memory, with the cluster's
     /// name, so prefer [`source_region`](Self::source_region).
     pub fn region(&self) -> &Arc<Region> {
         let empty = || Arc::new(Region::builder().name(&**self.name()).in_memory());
         self.source().region().unwrap_or_else(|| self.0.placeholder.get_or_init(empty))
     }
 
-    /// The source region, unless the source is a Pulsar cluster.
+    /// The source, if it is a region.
     pub fn source_region(&self) -> Option<&Arc<Region>> {
         self.source().region()
     }
@@ -181,7 +182,8 @@ impl Manager {
     /// that has the only copy of entries of a Pulsar source.
     pub fn check(&self, rules: &Rules) -> Result<(), Error> {
         rules.validate(self.name())?;
-        rules.options().try_for_each(|options| options.check(self.has_pulsar_source()))?;
+        rules.options().try_for_each(|options| options.check_for(self.source()))?;
+        rules.remotes.iter().try_for_each(|remote| remote.check_for(self.source()))?;
         self.refuse_losing_evicted(rules)
     }
 
@@ -280,8 +282,8 @@ impl Manager {
         self.0.context.sharding.get().is_none_or(|it| it.shard.contains(topic))
     }
 
-    /// Sets how often a region on BookKeeper or a Pulsar source is listed, to find new topics. The
-    /// default is 5 s. It takes effect after the next listing.
+    /// Sets how often a region on BookKeeper, a Pulsar source or a broker's logs are listed, to find new
+    /// topics. The default is 5 s. It takes effect after the next listing.
     pub fn set_scan_interval(&self, interval: Duration) {
         *self.0.scan_interval.lock() = interval.max(SCAN_INTERVAL_MIN);
     }
@@ -439,6 +441,10 @@ impl Manager {
         for replication in stop_all() {
             replication.finished().await;
         }
+        if let Some(logs) = self.source().logs() {
+            logs.forget_routes();
+            logs.receiver.close().await;
+        }
         self.0.context.survey.clear();
         self.0.context.rule_errors.lock().clear();
         self.losses().flush();
@@ -457,7 +463,7 @@ impl Manager {
     }
 
     /// Records why a replication could not be started, so that [`Admin::why`] reports it. Use it
-    /// when you fail to set up the [`Remote`]. Does nothing if the topic does not open, or the source is Pulsar.
+    /// when you fail to set up the [`Remote`]. Does nothing if the topic does not open, or the source is no region.
     ///
     /// [`Admin::why`]: crate::admin::Admin::why
     pub async fn record_start_failure(&self, topic: &str, remote: &str, reason: &str) {

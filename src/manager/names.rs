@@ -217,6 +217,10 @@ impl CopyReader for Renamed<Arc<dyn CopyReader>> {
         self.1.copies(&Source { cluster: source.cluster.clone(), topic }).await
     }
 
+    async fn stores_messages(&self, cluster: &Arc<str>) -> Result<bool, VerifyError> {
+        self.1.stores_messages(cluster).await
+    }
+
     async fn unplaced(&self, source: &Source) -> Result<Vec<Digest>, VerifyError> {
         let topic = self.0.apply(&source.topic).into();
         self.1.unplaced(&Source { cluster: source.cluster.clone(), topic }).await

@@ -7,6 +7,7 @@ use georepl_replicator::{Limits, Poison, Rate};
 
 use super::start::Start;
 use crate::error::Error;
+use crate::source::TopicSource;
 
 /// The settings of one replication. By default it follows the topic until it is stopped, and
 /// restarts after a failure.
@@ -116,6 +117,8 @@ impl Options {
 
     /// After this time without a backlog, the replication closes its session and its cursor until
     /// the next publish. The default is 60 s. `None` or zero keeps them open.
+    ///
+    /// A [broker's log](super::Manager::for_logs) closes only its sessions to Pulsar.
     pub fn idle_timeout(self, timeout: Option<Duration>) -> Self {
         Self { idle_timeout: timeout.unwrap_or_default(), ..self }
     }
@@ -148,6 +151,16 @@ impl Options {
             }
             _ => return Ok(()),
         }))
+    }
+
+    pub(super) fn check_for(&self, source: &dyn TopicSource) -> Result<(), Error> {
+        if source.logs().is_some() && (self.forward || self.restore) {
+            return Err(Error::invalid(
+                "a broker's log cannot forward or restore the messages of other clusters, because they \
+                 could loop; replicate directly between the clusters, and refill a remote with resend",
+            ));
+        }
+        self.check(source.is_pulsar())
     }
 
     /// Quarantine would set aside every entry of a restore that the remote refuses.

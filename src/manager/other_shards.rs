@@ -17,7 +17,7 @@ const SPACING: Duration = Duration::from_millis(100);
 /// It reports those that two rounds in a row have found. It does not return.
 pub(super) async fn watch(context: &Context) {
     let mut suspects = BTreeSet::new();
-    while context.source.region().is_none() {
+    while context.source.is_pulsar() {
         sleep(INTERVAL).await;
         let Some(sharding) = context.sharding.get() else { continue };
         let patterns = context.patterns.lock().clone();

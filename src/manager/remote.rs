@@ -18,7 +18,7 @@ use super::selected::Selected;
 use crate::error::Error;
 use crate::pattern::Pattern;
 use crate::region::Region;
-use crate::source::Carry;
+use crate::source::{Carry, TopicSource};
 
 /// The number of replications to one remote that open their topics concurrently.
 const CONCURRENT_STARTS: u32 = 32;
@@ -196,6 +196,16 @@ impl Remote {
             return Err(Error::invalid("policies need Pulsar or a region as the remote"));
         }
         self.config(region, "any topic", options).validate().map_err(Error::invalid)
+    }
+
+    pub(super) fn check_for(&self, source: &dyn TopicSource) -> Result<(), Error> {
+        if source.logs().is_some() && self.carry != Carry::default() {
+            return Err(Error::invalid(format!(
+                "a broker's logs have no subscriptions or policies; remove those from the remote {}",
+                self.name
+            )));
+        }
+        Ok(())
     }
 
     pub(super) fn check_name(region: &str, remote: &str) -> Result<(), Error> {

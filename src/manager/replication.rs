@@ -215,6 +215,22 @@ impl Replication {
         }
     }
 
+    /// Waits while the replication is starting, or has no response from its remote. Cancel-safe.
+    pub(super) async fn contacted(&self) {
+        let mut state = self.0.state.subscribe();
+        loop {
+            let is_starting = matches!(state.borrow_and_update().phase, Phase::Starting);
+            match self.replicator() {
+                Some(replicator) => tokio::select! {
+                    _ = stall::handshake(&replicator) => return,
+                    _ = state.changed() => {}
+                },
+                None if is_starting => drop(state.changed().await),
+                None => return,
+            }
+        }
+    }
+
     pub(crate) fn replicator(&self) -> Option<Replicator> {
         match &self.0.state.borrow().phase {
             Phase::Running(replicator, _) => Some(replicator.clone()),

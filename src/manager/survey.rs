@@ -86,7 +86,7 @@ impl Survey {
 
     /// Other processes create anchors in a Pulsar source without this one's knowledge.
     async fn sweep(&self) {
-        while self.source.region().is_none() {
+        while self.source.is_pulsar() {
             let topics = self.slots.replications().into_iter().map(|it| it.topic().into());
             self.sweep_once(BTreeSet::from_iter(topics).into_iter()).await;
         }
@@ -172,7 +172,7 @@ impl Survey {
         if let (Some(cause), None) = (unopened, earlier) {
             tracing::warn!(topic = &*topic, cause, "the topic does not open");
         }
-        if is_ours && self.source.region().is_none() {
+        if is_ours && self.source.is_pulsar() {
             self.count_dropped(&topic, &record).await;
         }
         let standbys = self.update(topic.clone(), record);

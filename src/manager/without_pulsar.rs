@@ -25,7 +25,7 @@ impl Remote {
 }
 
 pub(super) async fn attempt(_: &Job, _: &Mutex<Option<Instant>>) -> Next {
-    unreachable!("every source is a region")
+    unreachable!("no source is Pulsar")
 }
 
 pub(super) async fn from_region(

@@ -1,8 +1,9 @@
-//! The two kinds of source, a region and a Pulsar cluster, behind one trait.
+//! The three kinds of source behind one trait: a region, a Pulsar cluster and a broker's own logs.
 //!
 //! A source reports what it has stored, and changes cursors. It decides nothing about health.
 
 mod carry;
+pub(crate) mod logs;
 #[cfg(feature = "pulsar")]
 mod messages;
 mod mode;
@@ -28,7 +29,7 @@ pub use self::carry::Carry;
 pub(crate) use self::messages::select;
 pub use self::mode::Mode;
 pub use self::moves::CursorMove;
-pub(crate) use self::moves::Move;
+pub(crate) use self::moves::{Move, Resend};
 pub use self::record::Arrival;
 pub(crate) use self::record::{
     CursorRecord, Gap, ReplicationRecord, Stop, TopicRecord, age, cut, never_replicated, now_ms,
@@ -90,6 +91,14 @@ pub(crate) trait TopicSource: Send + Sync {
     #[cfg(feature = "pulsar")]
     fn pulsar(&self) -> Option<&Arc<PulsarSource>> {
         None
+    }
+
+    fn logs(&self) -> Option<&logs::LogsSource> {
+        None
+    }
+
+    fn is_pulsar(&self) -> bool {
+        self.region().is_none() && self.logs().is_none()
     }
 
     fn schemas(&self) -> Arc<dyn SchemaSource>;
@@ -171,6 +180,11 @@ pub(crate) trait TopicSource: Send + Sync {
         mode: Mode,
         replicator: Option<&Replicator>,
     ) -> Result<CursorMove, Error>;
+
+    /// Call it before a quarantined entry is released, so that a resend can repeat that.
+    async fn record_release(&self, _link: Link<'_>, _position: Position) -> Result<(), Error> {
+        Ok(())
+    }
 
     /// Returns whether the state has changed. A replication that is running needs no cursor yet.
     async fn set_paused(

@@ -43,6 +43,20 @@ pub(crate) enum Move {
     Clear,
 }
 
+/// The seek that resends what the remote has lost of one topic.
+pub(crate) struct Resend {
+    pub(crate) to: StartAt,
+    pub(crate) entries: u64,
+    /// An estimate of the lost entries that the source has deleted.
+    pub(crate) deleted: u64,
+}
+
+impl Resend {
+    /// A source that was restored from a backup has used its positions twice.
+    pub(crate) const OTHER_ENTRY: &str = "the remote's last entry is from before a restore of this source; \
+        find the first missing entry with georepl verify, and seek to it";
+}
+
 pub(super) fn guard(report: &CursorMove, mode: Mode) -> Result<(), Error> {
     let counts = [
         (report.skipped, "would not be replicated"),

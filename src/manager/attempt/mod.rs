@@ -1,4 +1,4 @@
-//! What the attempts on both kinds of source have in common.
+//! What the attempts on all kinds of source have in common.
 
 pub(super) mod options;
 pub(super) mod recheck;
@@ -135,11 +135,13 @@ pub(super) async fn run_replicator(
     mut producer: Arc<dyn RemoteProducer>,
 ) -> Result<Replicator, Error> {
     let Job { source, remote, quota, options, replication, .. } = job;
+    // Nothing else asks the remote of a broker's log whether it still has the topic.
+    let keeps_session = source.logs().is_some() && producer.keeps_watermark();
     let mut builder =
         Replicator::builder(remote.config(source.name(), replication.topic(), options))
             .forward(options.forward)
             .message_ttl(options.ttl)
-            .idle_timeout(job.idle_timeout)
+            .idle_timeout(if keeps_session { Duration::ZERO } else { job.idle_timeout })
             .rate_limiter(replication.limiter())
             .rate_limiter(quota.limiter.clone())
             .memory(quota.memory.clone())
@@ -149,7 +151,7 @@ pub(super) async fn run_replicator(
         builder = builder.region_topic(topic, instance, lacks_bookies);
     }
     // Pulsar, which keeps no watermark, registers schemas through its own protocol.
-    if producer.keeps_watermark() {
+    if producer.keeps_watermark() && source.logs().is_none() {
         producer = Arc::new(WithSchemas::new(producer, remote.names.schemas(source.schemas())));
     }
 

@@ -38,12 +38,10 @@ pub(crate) async fn compare_options(job: &Job, cursor: &dyn LogSource) -> Result
     }
     stored.was_restore = options.restore && keeps_watermark;
     stored.forwards = options.forward || (has_forgotten && options.until_drained);
-    if job.source.region().is_none()
-        && !(remote.carry.subscriptions.is_empty() && options.until_drained)
-    {
+    if job.source.is_pulsar() && !(remote.carry.subscriptions.is_empty() && options.until_drained) {
         stored.carry.subscriptions.clone_from(&remote.carry.subscriptions);
     }
-    if job.source.region().is_none() {
+    if job.source.is_pulsar() {
         let keeps = options.until_drained;
         stored.carry.policies = remote.carry.policies || (keeps && stored.carry.policies);
         stored.carry.permissions = (remote.carry.policies && remote.carry.permissions)
@@ -80,7 +78,7 @@ fn note_dropped(job: &Job, earlier: &BTreeSet<String>, stored: &mut RunOptions) 
     if job.remote.logged_notices.lock().insert(notice.clone()) {
         job.log_notice(&notice);
     }
-    if job.source.region().is_none() {
+    if job.source.is_pulsar() {
         stored.dropped.extend(dropped);
     }
 }

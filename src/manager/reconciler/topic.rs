@@ -67,10 +67,12 @@ impl Topic {
         let is_ours = accepted == Ok(true);
         let targets =
             if is_ours { plan.targets(&self.name).await } else { accepted.map(|_| Vec::new()) };
+        let decided = targets.as_ref().ok().filter(|_| is_ours);
+        let remotes = || decided.map(|all| all.iter().map(|(remote, _)| remote.name().to_owned()));
         if let Some(region) = plan.context.source.region().filter(|_| plan.rules.policy.is_some()) {
-            let decided = targets.as_ref().ok().filter(|_| is_ours);
-            let remotes = decided.map(|all| all.iter().map(|it| it.0.name().to_owned()).collect());
-            region.holds().set_routes(plan.round, &self.name, remotes);
+            region.holds().set_routes(plan.round, &self.name, remotes().map(Iterator::collect));
+        } else if let Some(logs) = plan.context.source.logs() {
+            Box::pin(logs.set_routes(&self.name, remotes().map(Iterator::collect))).await;
         }
         self.running.retain(|it| !it.replication.has_finished());
         let is_obsolete = |running: &mut Running| match &targets {
@@ -88,7 +90,7 @@ impl Topic {
             stopping.replication.finished().await;
             // A Pulsar source also omits the topics that the rules no longer match.
             let is_listed = || plan.rules.patterns().iter().any(|it| it.matches(&self.name));
-            if !exists && plan.context.source.region().is_none() && is_listed() {
+            if !exists && plan.context.source.is_pulsar() && is_listed() {
                 stopping.replication.report_deleted();
             }
         }

@@ -6,16 +6,19 @@
 //! It moves only entries. A transfer carries everything else.
 
 mod evidence;
+mod logs;
 mod predecessor;
 mod region;
 mod unchanged;
 
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use futures::future::OptionFuture;
 use georepl_cursor::Offset;
 use tokio::time::{Instant, sleep, timeout};
 
+use self::logs::LogAttempt;
 use self::region::{Previous, RegionAttempt, TopicWatch};
 use super::attempt::{Next, RESTART, recheck, wait_to_retry, with_jitter};
 use super::job::Job;
@@ -34,6 +37,8 @@ pub(super) struct Supervisor {
     watch: TopicWatch,
     /// Since when failed storage has kept the topic from opening, at a Pulsar source or its remote.
     unloadable_since: parking_lot::Mutex<Option<Instant>>,
+    /// See [`LogAttempt::had_cursor`].
+    had_cursor: AtomicBool,
 }
 
 /// Finishes the replication when its task ends, also by a panic or a runtime shutdown.
@@ -66,6 +71,7 @@ impl Supervisor {
             job,
             hold,
             unloadable_since: None.into(),
+            had_cursor: AtomicBool::new(false),
         });
         tokio::spawn(async move {
             let mut guard = guard;
@@ -150,6 +156,9 @@ impl Supervisor {
             job.fail(collision);
             pulsar::deselect(job).await;
             return Next::Retry;
+        }
+        if let Some(source) = job.source.logs() {
+            return Box::pin(LogAttempt { job, source, had_cursor: &self.had_cursor }.run()).await;
         }
         let Some(region) = job.source.region() else {
             return pulsar::attempt(job, &self.unloadable_since).await;

@@ -1,4 +1,4 @@
-//! Asks a remote for its watermarks, and compares them with a region's cursors.
+//! Asks a remote for its watermarks, and compares them with the source's cursors.
 //!
 //! A handshake reveals a loss only for its own topic, and only when that connects. This covers many
 //! topics at once, whatever their replications are doing.
@@ -9,7 +9,7 @@ mod record;
 mod registry;
 mod watch;
 
-pub(crate) use self::question::{Answer, ask};
+pub(crate) use self::question::{Answer, Checked, ask};
 pub(crate) use self::record::record;
 pub(crate) use self::registry::Watches;
 pub(super) use self::watch::RemoteWatch;

@@ -12,9 +12,8 @@ use tokio::time::timeout;
 
 use crate::error::{Error, ErrorKind};
 use crate::manager::remote::Remote;
-use crate::region::Region;
 use crate::source::region::{lookup, stops};
-use crate::source::{Mode, RunOptions};
+use crate::source::{Mode, RunOptions, TopicSource};
 
 pub(super) const PAGE_TOPICS: usize = 256;
 pub(super) const CONCURRENT_TOPICS: usize = 32;
@@ -36,14 +35,14 @@ pub(crate) type Answer = Result<Option<Checked>, Error>;
 
 /// One answer for each topic. After a failed request it sends no further one.
 pub(crate) async fn ask(
-    region: &Region,
+    source: &dyn TopicSource,
     remote: &Remote,
     topics: &[String],
     fallback: Fallback,
 ) -> Vec<Answer> {
     let mut answers = Vec::with_capacity(topics.len());
     for page in topics.chunks(PAGE_TOPICS) {
-        match Box::pin(ask_page(region, remote, page, fallback)).await {
+        match Box::pin(ask_page(source, remote, page, fallback)).await {
             Ok(page) => answers.extend(page),
             Err(error) => {
                 answers.resize_with(topics.len(), || Err(error.clone()));
@@ -55,12 +54,12 @@ pub(crate) async fn ask(
 }
 
 async fn ask_page(
-    region: &Region,
+    source: &dyn TopicSource,
     remote: &Remote,
     topics: &[String],
     fallback: Fallback,
 ) -> Result<Vec<Answer>, Error> {
-    let read = |index: usize| read_cursor(region, &topics[index], remote.name());
+    let read = |index: usize| read_cursor(source, &topics[index], remote.name());
     let cursors: Vec<_> =
         stream::iter(0..topics.len()).map(read).buffered(CONCURRENT_TOPICS).collect().await;
     let mut names = Vec::new();
@@ -70,7 +69,7 @@ async fn ask_page(
             names.push(stored.unwrap_or_else(|| remote.topic_name(topic)).into());
         }
     }
-    let mut listed = request(region, remote, &names, fallback).await?.into_iter();
+    let mut listed = request(source.name(), remote, &names, fallback).await?.into_iter();
     let answer = |cursor: Result<Option<(CursorState, bool)>, Error>| {
         let Some((cursor, was_unchecked)) = cursor? else { return Ok(None) };
         let received = listed.next().expect("each name has a result").map_err(|cause| {
@@ -84,13 +83,13 @@ async fn ask_page(
 
 /// One result for each of the remote's topic `names`.
 pub(super) async fn request(
-    region: &Region,
+    cluster: &Arc<str>,
     remote: &Remote,
     names: &[Arc<str>],
     fallback: Fallback,
 ) -> Result<Watermarks, Error> {
     let (read, name) =
-        (read_watermarks(&*remote.producer, (region.name(), names), fallback), remote.name());
+        (read_watermarks(&*remote.producer, (cluster, names), fallback), remote.name());
     let cause = match timeout(PAGE_TIMEOUT, read).await {
         Ok(Ok(Some(listed))) => return Ok(listed),
         Ok(Ok(None)) => {
@@ -107,10 +106,14 @@ pub(super) async fn request(
 
 /// Also returns [`Checked::was_unchecked`].
 async fn read_cursor(
-    region: &Region,
+    source: &dyn TopicSource,
     topic: &str,
     remote: &str,
 ) -> Result<Option<(CursorState, bool)>, Error> {
+    if let Some(logs) = source.logs() {
+        return Ok(logs.cursor_state((topic, remote)).await?.map(|state| (state, false)));
+    }
+    let Some(region) = source.region() else { return Ok(None) };
     let ledger = region.observe(topic).await.map_err(Error::other)?;
     if !lookup::has_cursor(&ledger, remote) {
         return Ok(None);

@@ -36,7 +36,7 @@ impl Queue {
         let (names, senders): (Vec<_>, Vec<_>) = self.waiting.lock().drain(..).unzip();
         let mut senders = senders.into_iter();
         for page in names.chunks(PAGE_TOPICS) {
-            let listed = request(region, remote, page, Fallback::None).await.ok()?;
+            let listed = request(region.name(), remote, page, Fallback::None).await.ok()?;
             for (result, sender) in listed.into_iter().zip(&mut senders) {
                 if let Ok(received) = result {
                     // Its replication may have been stopped.

@@ -1,19 +1,21 @@
 //! Stores the result of a question with its cursor, as a handshake would.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use georepl_cursor::Progress;
 use georepl_replicator::__private::Standing;
+use georepl_replicator::source::LogSource;
 
 use super::question::Checked;
 use crate::error::Error;
-use crate::manager::slots::Slots;
-use crate::region::Region;
+use crate::manager::slots::{Access, Slots};
 use crate::source::region::{lookup, stops};
-use crate::source::{Link, Mode};
+use crate::source::{Link, Mode, TopicSource};
 
 /// Stores a loss or its end, and makes the replication read its cursor again. Returns false if the
 /// cursor has changed since the question. It writes nothing if the result is no news.
 pub(crate) async fn record(
-    region: &Region,
+    source: &dyn TopicSource,
     slots: &Slots,
     (topic, remote): Link<'_>,
     checked: &Checked,
@@ -23,22 +25,18 @@ pub(crate) async fn record(
     if comparison.progress == *before && !is_checked_now {
         return Ok(true);
     }
+    if let Some(logs) = source.logs() {
+        let access = slots.access(topic, remote).await?;
+        let cursor = logs.cursor((topic, remote), Mode::Force).await?;
+        return store_if_current(&*cursor, &access, checked).await;
+    }
+    let Some(region) = source.region() else { return Ok(true) };
     // Opening the topic would trim the entries that the loss is about to hold.
     let _hold = region.holds().hold(&topic.into(), None);
     let access = slots.access(topic, remote).await?;
     let ledger = lookup::topic_for(region, topic, Mode::Force).await?;
     let cursor = lookup::cursor_for(&ledger, remote, Mode::Force).await?;
-    let mut is_current = cursor.progress() == *before;
-    if is_current {
-        access.announce_change();
-        let store = |progress: &mut Progress| {
-            is_current = progress == before;
-            if is_current {
-                progress.clone_from(&comparison.progress);
-            }
-        };
-        cursor.store_progress(store).await?;
-    }
+    let is_current = store_if_current(&*cursor, &access, checked).await?;
     if access.replicator().is_none() {
         cursor.close().await?;
     }
@@ -46,4 +44,25 @@ pub(crate) async fn record(
         stops::record(&ledger, remote, None).await;
     }
     Ok(is_current)
+}
+
+/// Returns whether the cursor was still as before the question.
+async fn store_if_current(
+    cursor: &dyn LogSource,
+    access: &Access,
+    Checked { before, comparison, .. }: &Checked,
+) -> Result<bool, Error> {
+    if cursor.progress() != *before {
+        return Ok(false);
+    }
+    access.announce_change();
+    let is_stored = AtomicBool::new(false);
+    let store = |progress: &mut Progress| {
+        if progress == before {
+            progress.clone_from(&comparison.progress);
+            is_stored.store(true, Ordering::Relaxed);
+        }
+    };
+    cursor.store(&store).await?;
+    Ok(is_stored.into_inner())
 }

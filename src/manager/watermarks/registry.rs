@@ -22,14 +22,18 @@ pub(crate) struct Watches {
 type Used = (Weak<dyn RemoteProducer>, NameMap);
 
 impl Watches {
+    /// See [`last_used`](Self::last_used).
+    pub(in crate::manager) fn note_used(&self, remote: &Remote) {
+        let used = (Arc::downgrade(&remote.producer), remote.names.clone());
+        self.last_used.lock().insert(remote.name.clone(), used);
+    }
+
     /// The watch for a new replication. `None` if the remote keeps no watermarks.
     pub(in crate::manager) fn get_or_create(
         &self,
         remote: &Remote,
         create: impl FnOnce() -> RemoteWatch,
     ) -> Option<Arc<RemoteWatch>> {
-        let used = (Arc::downgrade(&remote.producer), remote.names.clone());
-        self.last_used.lock().insert(remote.name.clone(), used);
         if !remote.producer.keeps_watermark() {
             return None;
         }

@@ -240,10 +240,10 @@ impl RemoteWatch {
         topics: &[String],
         fallback: Fallback,
     ) -> Result<bool, Error> {
-        let mut result = Ok(false);
+        let (source, mut result) = (RegionSource(self.region.clone()), Ok(false));
         for page in topics.chunks(PAGE_TOPICS) {
             let answers = match &result {
-                Ok(_) => ask(&self.region, &self.remote, page, fallback).await,
+                Ok(_) => ask(&source, &self.remote, page, fallback).await,
                 Err(error) => Vec::from_iter(page.iter().map(|_| Err(Error::clone(error)))),
             };
             for answer in &answers {
@@ -275,7 +275,8 @@ impl RemoteWatch {
         let standing = match answer {
             Ok(None) => return Ok(()),
             Ok(Some(checked)) => {
-                record(&self.region, &self.slots, (topic, remote), checked).await?;
+                let source = RegionSource(self.region.clone());
+                record(&source, &self.slots, (topic, remote), checked).await?;
                 Ok(checked.comparison.standing)
             }
             Err(error) => Err(error),

@@ -139,6 +139,16 @@ impl TopicSource for RegionSource {
             .await
     }
 
+    async fn record_release(
+        &self,
+        (topic, remote): Link<'_>,
+        position: Position,
+    ) -> Result<(), Error> {
+        let ledger = lookup::topic_for(&self.0, topic, Mode::Force).await?;
+        let cursor = lookup::cursor_for(&ledger, remote, Mode::Force).await?;
+        moves::record_start(&cursor, StartAt::Position(position)).await
+    }
+
     async fn set_paused(
         &self,
         (topic, remote): Link<'_>,

@@ -60,7 +60,7 @@ pub(super) async fn run(
 }
 
 /// Call it before a new incarnation sends from `to`, so that a resend can repeat that.
-pub(crate) async fn record_start(cursor: &ManagedCursor, to: StartAt) -> Result<(), Error> {
+pub(super) async fn record_start(cursor: &ManagedCursor, to: StartAt) -> Result<(), Error> {
     let ledger = cursor.ledger();
     let previous = offset_of(ledger, to)?.get().checked_sub(1).map(Offset::new);
     let previous = previous.and_then(|offset| ledger.position_of(offset));

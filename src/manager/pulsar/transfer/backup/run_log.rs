@@ -24,7 +24,7 @@ impl<'a> RunLog<'a> {
 
     pub(crate) fn select(&self) {
         let Job { source, remote, options, .. } = self.job;
-        let may_be_backup = source.region().is_none() || options.forward || options.restore;
+        let may_be_backup = source.is_pulsar() || options.forward || options.restore;
         if may_be_backup {
             remote.selection().add(&self.job.topic().into(), self.job.remote_topic());
         }
