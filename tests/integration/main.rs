@@ -12,6 +12,7 @@ mod manager;
 mod messages;
 mod metrics;
 mod operations;
+mod own_log;
 mod peers;
 mod plain_log;
 mod slow_disk;

@@ -19,6 +19,7 @@ pub mod http;
 pub mod issuer;
 
 pub mod link;
+pub mod log_cluster;
 pub mod memory_log;
 
 pub mod outputs;
