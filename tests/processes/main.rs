@@ -7,8 +7,8 @@ mod backup_restore;
 mod daemon;
 mod damage;
 mod disk_errors;
-mod file_log;
 mod kills;
+mod own_log;
 mod separate_disks;
 
 use std::fs;
