@@ -31,7 +31,7 @@ struct History {
     backups: BTreeMap<(usize, &'static str), Content>,
     /// The topics that either side has deleted or restored.
     replaced: BTreeSet<&'static str>,
-    /// The messages that a remote has lost after their source had deleted them.
+    /// The messages that a remote has lost after their source had deleted them, and those that a seek has skipped.
     given_up: BTreeSet<String>,
     /// How often a status has claimed that the remote has everything.
     claims: u64,
@@ -230,7 +230,13 @@ impl History {
             StartAt::Position(format!("0:{index}").parse().unwrap())
         });
         eprintln!("  seek to {to:?}");
-        admin.seek(link.topic, link.remote(), to, Mode::Force).await.unwrap();
+        let moved = admin.seek(link.topic, link.remote(), to, Mode::Force).await.unwrap();
+        // The report has told the operator that georepl no longer answers for the skipped messages.
+        let messages = self.world.clusters[link.from].content(link.topic).messages;
+        let end = first.map_or(messages.len(), |index| index as usize);
+        let skipped = messages[..end].iter().rev().take(moved.skipped as usize);
+        self.given_up
+            .extend(skipped.map(|message| String::from_utf8_lossy(&message.payload).into_owned()));
         admin.resume(link.topic, link.remote()).await.unwrap();
         self.given_up.extend(deleted);
     }
