@@ -293,3 +293,28 @@ async fn operations_on_the_wrong_kind_of_source_name_the_cause() {
     let region = Manager::new(Arc::new(Region::builder().in_memory()));
     assert!(region.retain_from(TOPIC).await.unwrap_err().to_string().contains("Manager::for_logs"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn stored_checkpoints_keep_their_meaning() {
+    let (west, east, north) = (Broker::new("west"), Broker::new("east"), Broker::new("north"));
+    west.publish(0..3);
+    let stored: [(&str, &[u8]); 3] = [
+        ("georepl.remotes", include_bytes!("../../fixtures/plain-log/remotes.bin")),
+        ("east", include_bytes!("../../fixtures/plain-log/source-paused.bin")),
+        ("north", include_bytes!("../../fixtures/plain-log/source-removed.bin")),
+    ];
+    let stored = stored.map(|(name, checkpoint)| (name.to_owned(), checkpoint.to_vec()));
+    west.cluster.state().topic(TOPIC).content.checkpoints.extend(stored);
+
+    west.send_to(north.as_remote(), Options::new()).await;
+    west.drain().await;
+    assert_eq!(north.copies(), numbers(0..3), "a removed cursor has no position");
+    assert_eq!(west.retain_from().await, 2, "east is listed, although no rule names it");
+
+    west.send_to(east.as_remote(), Options::new()).await;
+    let is_paused = || west.manager.snapshot().iter().any(|east| east.state == State::Paused);
+    assert!(eventually(is_paused).await, "{:#?}", west.manager.snapshot());
+    assert_eq!(west.admin().resume(TOPIC, "east").await, Ok(true));
+    west.drain().await;
+    assert_eq!(east.copies(), numbers(2..3));
+}
