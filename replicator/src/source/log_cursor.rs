@@ -4,6 +4,7 @@
 //! the start of every later read, so reads run one after the other once the log has shown one.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use std::{fmt, io};
@@ -42,6 +43,8 @@ pub struct LogCursor {
     /// Ends the task that follows the log.
     dropped: watch::Sender<()>,
     runtime: Handle,
+    /// Set if compaction follows [`retain_from`](Self::retain_from), as a manager requires of a broker.
+    bounds_compaction: AtomicBool,
     this: Weak<Self>,
 }
 
@@ -152,8 +155,19 @@ impl LogCursor {
             writing: tokio::sync::Mutex::new(false),
             dropped: watch::Sender::new(()),
             runtime: Handle::current(),
+            bounds_compaction: AtomicBool::new(false),
             this: this.clone(),
         }))
+    }
+
+    /// Declares that the log compacts no message that this cursor has not acknowledged.
+    pub(super) fn bound_compaction(self: Arc<Self>) -> Arc<Self> {
+        self.bounds_compaction.store(true, Ordering::Relaxed);
+        self
+    }
+
+    fn bounds_compaction(&self) -> bool {
+        self.bounds_compaction.load(Ordering::Relaxed)
     }
 
     /// The checkpoint that removes this cursor. The remote knows its numbers, so the next cursor has to continue them.
@@ -624,6 +638,10 @@ impl LogSource for LogCursor {
             Ok(Some((_, message))) => Ok(Fetched::Entry(encode(index, &message))),
             // After a loss, compaction may have removed a message that had replaced the remote's last one.
             Ok(None) if self.needs_handshake() => Ok(Fetched::Absent),
+            // A restored or recreated log may have no message where the earlier log had one.
+            Ok(None) if self.bounds_compaction() && !self.is_acknowledged(at) => {
+                Ok(Fetched::Absent)
+            }
             Ok(None) => Ok(Fetched::Trimmed),
             Err(error) if is_lost => Ok(Fetched::Lost(error.to_string().into())),
             Err(error) => Err(SourceError::unavailable(error)),

@@ -89,12 +89,12 @@ impl TopicLog {
 
     /// A cursor that is only for reading. `None` if the log has no such cursor.
     pub async fn inspect_cursor(&self, name: &str) -> io::Result<Option<Arc<LogCursor>>> {
-        LogCursor::inspect(self.0.clone(), name).await
+        Ok(LogCursor::inspect(self.0.clone(), name).await?.map(LogCursor::bound_compaction))
     }
 
     /// Opens a cursor for the first time. The cursor records a late start, so that a resend sends no earlier message.
     pub async fn create_cursor(&self, name: &str, start: StartAt) -> io::Result<Arc<LogCursor>> {
-        let cursor = LogCursor::open(self.0.clone(), name, start).await?;
+        let cursor = LogCursor::open(self.0.clone(), name, start).await?.bound_compaction();
         let previous = cursor.acknowledged_index().checked_sub(1).map(position);
         let note = |progress: &mut Progress| Record::note_start(progress, previous, false);
         cursor.store(&note).await.map_err(io::Error::other)?;
@@ -103,7 +103,7 @@ impl TopicLog {
 
     /// Opens an existing cursor.
     pub async fn open_cursor(&self, name: &str) -> io::Result<Arc<LogCursor>> {
-        LogCursor::open(self.0.clone(), name, StartAt::Earliest).await
+        Ok(LogCursor::open(self.0.clone(), name, StartAt::Earliest).await?.bound_compaction())
     }
 
     /// Removes a cursor that is not open.
@@ -114,17 +114,31 @@ impl TopicLog {
         }
     }
 
-    /// The index after the last message that was published before `time_ms`, by binary search.
+    /// The index after the last local message that was published before `time_ms`, by binary search. Copies from other
+    /// clusters arrive late, so their times are not in order.
     pub async fn index_at(&self, time_ms: u64) -> io::Result<u64> {
         let Range { start: mut low, end: mut high } = self.indexes()?;
         while low < high {
             let middle = low + (high - low) / 2;
-            match log::search(&*self.0, middle..high, 1, 1).await.messages?.first() {
+            match self.first_local(middle..high).await? {
                 Some((index, message)) if message.publish_time_ms < time_ms => low = index + 1,
                 _ => high = middle,
             }
         }
         Ok(low)
+    }
+
+    async fn first_local(&self, mut indexes: Range<u64>) -> io::Result<Option<(u64, Message)>> {
+        let mut count = 1;
+        while !indexes.is_empty() {
+            let found = log::search(&*self.0, indexes.clone(), count, READ_BYTES).await.messages?;
+            indexes.start = found.last().map_or(indexes.end, |(index, _)| index + 1);
+            if let Some(local) = found.into_iter().find(|(_, message)| message.origin.is_none()) {
+                return Ok(Some(local));
+            }
+            count = READ_MESSAGES;
+        }
+        Ok(None)
     }
 
     /// The entries that a cursor reads, up to the log's current end.
