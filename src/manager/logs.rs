@@ -64,12 +64,12 @@ impl Manager {
             Ok::<_, Error>(())
         };
         try_join_all(self.slots().replications_of(topic).into_iter().map(reopen)).await?;
-        // A later topic of this name is a new one, which no rule starts at its end.
+        // The reports and `retain_from` then no longer count the topic as this node's.
         self.refresh().await;
         Ok(())
     }
 
-    /// Before a report on a broker's logs: lets the rules find these topics, and waits briefly for their handshakes.
+    /// Before a report on a broker's logs, or a pause: lets the rules find these topics, and waits briefly for their handshakes.
     pub(crate) async fn await_contact(&self, topics: &[String]) {
         let Some(logs) = self.source().logs() else { return };
         let contact = async {

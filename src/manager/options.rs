@@ -160,6 +160,13 @@ impl Options {
                  could loop; replicate directly between the clusters, and refill a remote with resend",
             ));
         }
+        if source.logs().is_some() && self.start == Start::Latest {
+            return Err(Error::invalid(
+                "a broker's logs cannot record when the start `latest` began, so a topic would lose the \
+                 messages before its cursor; use Start::Time, with the same time on every node and at \
+                 every restart",
+            ));
+        }
         self.check(source.is_pulsar())
     }
 

@@ -16,7 +16,8 @@ pub enum Start {
     #[default]
     Earliest,
     /// At the topic's end when the cursor is created. A topic that is created while the manager is
-    /// waiting for it is replicated from its first entry.
+    /// waiting for it is replicated from its first entry. A [broker's logs](super::Manager::for_logs)
+    /// need a fixed [`Time`](Self::Time) instead.
     Latest,
     /// At the first entry that was published at or after this time.
     Time(SystemTime),

@@ -3,7 +3,6 @@
 //! The replicator is never parked. Its open session is how the remote reports a deleted or restored topic at once.
 
 use std::convert::Infallible;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use georepl_cursor::StartAt;
@@ -32,8 +31,6 @@ const BACKLOG_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) struct LogAttempt<'a> {
     pub(super) job: &'a Job,
     pub(super) source: &'a LogsSource,
-    /// An earlier attempt has had a cursor, so a topic without one was created since.
-    pub(super) had_cursor: &'a AtomicBool,
 }
 
 struct Started<'a> {
@@ -68,7 +65,6 @@ impl<'a> LogAttempt<'a> {
         let _turn = replication.turn().await;
         let log = self.source.open(self.job.topic()).await?;
         let cursor = self.source.attend(&log, self.job.link(), self.first_start()).await?;
-        self.had_cursor.store(true, Ordering::Relaxed);
         let progress = cursor.progress();
         replication.set_anchor(None, cursor.backlog());
         replication.set_quarantine(progress.kept.len());
@@ -95,15 +91,10 @@ impl<'a> LogAttempt<'a> {
     }
 
     async fn first_start(&self) -> Result<StartAt, Error> {
-        let options = match self.had_cursor.load(Ordering::Relaxed) {
-            true => self.job.options.for_new_topic(),
-            false => self.job.options,
-        };
-        match options.start {
-            Start::Earliest => Ok(StartAt::Earliest),
-            Start::Latest => Ok(StartAt::Latest),
+        match self.job.options.start {
             Start::Time(time) => self.source.position_at(self.job.topic(), time).await,
-            Start::Replicator => Err(Error::invalid(Start::NEEDS_PULSAR)),
+            // `Options::check_for` has refused the other starts.
+            _ => Ok(StartAt::Earliest),
         }
     }
 

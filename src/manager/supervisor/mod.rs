@@ -11,7 +11,6 @@ mod predecessor;
 mod region;
 mod unchanged;
 
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use futures::future::OptionFuture;
@@ -37,8 +36,6 @@ pub(super) struct Supervisor {
     watch: TopicWatch,
     /// Since when failed storage has kept the topic from opening, at a Pulsar source or its remote.
     unloadable_since: parking_lot::Mutex<Option<Instant>>,
-    /// See [`LogAttempt::had_cursor`].
-    had_cursor: AtomicBool,
 }
 
 /// Finishes the replication when its task ends, also by a panic or a runtime shutdown.
@@ -71,7 +68,6 @@ impl Supervisor {
             job,
             hold,
             unloadable_since: None.into(),
-            had_cursor: AtomicBool::new(false),
         });
         tokio::spawn(async move {
             let mut guard = guard;
@@ -158,7 +154,7 @@ impl Supervisor {
             return Next::Retry;
         }
         if let Some(source) = job.source.logs() {
-            return Box::pin(LogAttempt { job, source, had_cursor: &self.had_cursor }.run()).await;
+            return Box::pin(LogAttempt { job, source }.run()).await;
         }
         let Some(region) = job.source.region() else {
             return pulsar::attempt(job, &self.unloadable_since).await;

@@ -19,8 +19,9 @@ pub(crate) fn paused_for(progress: &Progress) -> Option<Duration> {
 /// Writes or removes the record. Returns whether that changed anything.
 pub(super) async fn record(cursor: &LogCursor, paused: bool) -> Result<bool, Error> {
     let is_changed = paused_for(&cursor.progress()).is_some() != paused;
+    let since_ms = now_ms().cast_signed();
     let update = |progress: &mut Progress| match paused {
-        true => _ = progress.others.entry(PROPERTY.into()).or_insert(now_ms().cast_signed()),
+        true => _ = progress.others.entry(PROPERTY.into()).or_insert(since_ms),
         false => _ = progress.others.remove(PROPERTY),
     };
     // After a failed write, the cursor has the change although the log may not.
