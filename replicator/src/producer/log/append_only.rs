@@ -35,13 +35,6 @@ struct State {
     stored: Option<Vec<u8>>,
 }
 
-pub(super) async fn open_for_append(
-    logs: &dyn Logs,
-    topic: &str,
-) -> io::Result<Arc<dyn AppendLog>> {
-    callback::run("Logs::open_for_append", || logs.open_for_append(topic)).await?
-}
-
 impl AppendStore {
     pub(super) const fn new(logs: Arc<dyn Logs>, topic: Arc<str>) -> Self {
         Self { logs, topic, open: None }
@@ -57,7 +50,8 @@ impl AppendStore {
 impl Store for AppendStore {
     async fn load(&mut self, cluster: &str) -> io::Result<Record> {
         self.open = None;
-        let appender = open_for_append(&*self.logs, &self.topic).await?;
+        let open = || self.logs.open_for_append(&self.topic);
+        let appender = callback::run("Logs::open_for_append", open).await??;
         let mut state = State::read(TopicLog(appender.clone())).await?;
         state.sender(cluster);
         state.checkpoint.recover(&state.log).await?;
@@ -160,6 +154,13 @@ impl Store for AppendStore {
         }
         state.checkpoint.recover(&state.log).await?;
         state.store(false).await
+    }
+
+    async fn first_unrecorded(&self) -> io::Result<Option<u64>> {
+        let State { log, checkpoint, .. } =
+            State::read(TopicLog::open(&*self.logs, &self.topic).await?).await?;
+        let is_valid = checkpoint.is_in(&log).await?;
+        Ok(checkpoint.unrecorded_from.filter(|_| is_valid))
     }
 }
 

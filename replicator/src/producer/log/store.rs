@@ -51,6 +51,11 @@ pub(super) trait Store: Send + Sync {
     async fn checkpoint(&mut self, _has_sessions: bool) -> io::Result<u64> {
         Ok(u64::MAX)
     }
+
+    /// The first index that a recovery from the stored checkpoint may need, if that checkpoint has one. This writes nothing.
+    async fn first_unrecorded(&self) -> io::Result<Option<u64>> {
+        Ok(None)
+    }
 }
 
 /// An entry of the source.

@@ -56,9 +56,13 @@ impl Topic {
         state.store = store;
     }
 
-    /// See [`Store::checkpoint`].
+    /// See [`Store::checkpoint`]. A full disk stores no checkpoint, and needs retention most, so the stored one counts then.
     pub(super) async fn checkpoint(self: Arc<Self>) -> io::Result<u64> {
-        self.0.lock().await.checkpoint().await
+        let mut state = self.0.lock().await;
+        match state.checkpoint().await {
+            Ok(first_needed) => Ok(first_needed),
+            Err(error) => state.store.first_unrecorded().await?.ok_or(error),
+        }
     }
 
     async fn serve(self: Arc<Self>, mut session: Session, channel: Arc<Channel>) {
