@@ -201,19 +201,33 @@ impl RemoteProducer for PeerRemote {
 #[async_trait]
 impl CopyReader for PeerRemote {
     async fn copies(&self, source: &Source) -> Result<Scan<Copied>, VerifyError> {
+        let without_copies = &AtomicUsize::new(0);
         let list = |connection: Arc<Connection>| async move {
             let request = Message::ListCopies(source.topic.to_string());
             let (mut reader, writer) = connection.request(&request).await?;
             // The first batch is empty. It shows that the listener has fixed the topic's end.
-            next_copies(&connection, &mut reader).await?;
-            Ok((connection, reader, writer))
+            let mut first = next_copies(&connection, &mut reader).await?;
+            // A node of a broker lists only the topics that it leads.
+            if connection.stores_messages {
+                first = next_copies(&connection, &mut reader).await?;
+                if first.is_none() {
+                    without_copies.fetch_add(1, Ordering::Relaxed);
+                    return Err(PeerError::Unreachable("no message of the topic is here".into()));
+                }
+            }
+            Ok((first, (connection, reader, writer)))
         };
-        let state = self.on_any_host(source, list).await?;
+        let (first, state) = match self.on_any_host(source, list).await {
+            Err(_) if without_copies.load(Ordering::Relaxed) == self.0.hosts.len() => {
+                return Ok(stream::empty().boxed());
+            }
+            listed => listed?,
+        };
         let batches = stream::try_unfold(state, |(connection, mut reader, writer)| async {
             let batch = next_copies(&connection, &mut reader).await?;
             Ok(batch.map(|batch| (batch, (connection, reader, writer))))
         });
-        Ok(batches.boxed())
+        Ok(stream::iter(first.map(Ok)).chain(batches).boxed())
     }
 
     async fn stores_messages(&self, cluster: &Arc<str>) -> Result<bool, VerifyError> {

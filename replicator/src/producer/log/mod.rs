@@ -17,9 +17,10 @@ use std::sync::{Arc, Weak};
 use std::{fmt, io};
 
 use async_trait::async_trait;
+use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 
-use self::append_only::{AppendStore, open_for_append};
+use self::append_only::AppendStore;
 pub(crate) use self::mark::MARK_PROPERTY;
 use self::store::Store;
 use self::topic::Topic;
@@ -141,9 +142,13 @@ impl CopyReader for LogRemote {
                 "a LogWriter cannot list its messages; compare them with the broker's own reader",
             ));
         };
-        // `Logs::open` cannot tell a deleted topic from one that another node leads.
-        let log = open_for_append(&**logs, &source.topic).await.map_err(VerifyError::failed)?;
-        copies::scan(&TopicLog(log), source.cluster.clone()).map_err(VerifyError::failed)
+        let scan = match TopicLog::open(&**logs, &source.topic).await {
+            Ok(log) => copies::scan(&log, source.cluster.clone()),
+            // Another node may lead the topic. A peer's client asks that one next.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(stream::empty().boxed()),
+            Err(error) => Err(error),
+        };
+        scan.map_err(VerifyError::failed)
     }
 
     async fn stores_messages(&self, _cluster: &Arc<str>) -> Result<bool, VerifyError> {
