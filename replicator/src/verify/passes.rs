@@ -39,6 +39,8 @@ struct Source {
     mark_delete: Option<Position>,
     /// After a loss, the remote's last entry. It cannot have trimmed later ones.
     kept: Option<Option<Position>>,
+    /// The remote has never had these, so it cannot have trimmed them.
+    quarantined: BTreeSet<Position>,
     /// Set for a source that delivers only committed messages.
     needed: OnceLock<Needed>,
     /// What the cursor has skipped. The remote has a restored entry there only as a copy of its original.
@@ -77,6 +79,7 @@ impl Passes {
             selection,
             mark_delete,
             kept: progress.loss.and_then(|_| last_kept(progress).ok()),
+            quarantined: progress.kept.keys().copied().collect(),
             needed,
             skipped,
             matched,
@@ -221,7 +224,9 @@ impl Source {
         };
         let expected = |is_expected: bool| match due {
             _ if !is_expected => Expectation::Optional,
-            Expectation::Acknowledged if is_lost => Expectation::Needed,
+            Expectation::Acknowledged if is_lost || self.quarantined.contains(&at) => {
+                Expectation::Needed
+            }
             _ => due,
         };
         let Some(origin) = facts.replicated_from() else {
