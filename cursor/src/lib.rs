@@ -124,7 +124,7 @@ pub use chain::{Chain, LedgerInfo, LedgerState, Located, Segment};
 pub use claim::{Claim, LedgerSample, Owner, claim, sample_ledgers};
 #[cfg(feature = "io")]
 #[doc(hidden)]
-pub use listing::topics_assuming;
+pub use listing::{is_nested, topics_assuming};
 #[cfg(feature = "io")]
 #[doc(hidden)]
 pub use managed_ledger::{AppendBatch, AppendPermit, StoredTopic, WeakManagedLedger};

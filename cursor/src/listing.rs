@@ -51,6 +51,20 @@ pub async fn topic_exists(store: &dyn MetadataStore, name: &str) -> Result<bool,
     Ok(store.get(&key).await?.is_some())
 }
 
+/// Whether the records of the topic would be among another topic's cursors, or the reverse. A listing would then omit one.
+///
+/// # Errors
+/// As for [`topic_exists`].
+pub async fn is_nested(store: &dyn MetadataStore, name: &str) -> Result<bool, OpenError> {
+    let path = persistence_path(name)?;
+    for (end, _) in path.match_indices('/') {
+        if topic_exists(store, &path[..end]).await? {
+            return Ok(true);
+        }
+    }
+    Ok(!topic_exists(store, name).await? && !store.children(&topic_key(&path)).await?.is_empty())
+}
+
 #[cfg(test)]
 mod tests {
     use georepl_storage::{Expected, MemoryMetadataStore};

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use futures::future::BoxFuture;
 use georepl_cursor::{
     ChangeError, CloseError, DeleteError, EntryCache, ManagedLedger, ManagedLedgerConfig, Refusal,
-    Retention, topic_exists, topics,
+    Retention, is_nested, topic_exists, topics,
 };
 use georepl_replicator::__private::Received;
 use georepl_replicator::{
@@ -98,6 +98,8 @@ pub struct Region {
     pub(super) tasks: parking_lot::Mutex<JoinSet<()>>,
     pub(super) tenure: Tenure,
     pub(super) replicating_owners: std::sync::OnceLock<OwnerFilter>,
+    /// Held while a topic with a plain name is checked and created.
+    pub(super) plain_names: tokio::sync::Mutex<()>,
 }
 
 const CLIENT_READS_MAX: usize = 16;
@@ -221,6 +223,7 @@ impl Region {
             topic_opened: Notify::new(),
             closed: Notify::new(),
             replicating_owners: std::sync::OnceLock::new(),
+            plain_names: tokio::sync::Mutex::default(),
             events: Events::default(),
 
             replica_health: parking_lot::Mutex::default(),
@@ -560,7 +563,7 @@ impl EmbeddedTopics for Region {
     }
 
     async fn topic_to_receive(&self, name: &str) -> Result<EmbeddedTopic, OpenError> {
-        match self.topic_or(name, Absent::Create).await {
+        match self.create_to_receive(name).await {
             Ok(topic) => Ok(topic.expect("a missing topic is created")),
             Err(error)
                 // A directory has no servers that could come back by themselves.
@@ -577,6 +580,22 @@ impl EmbeddedTopics for Region {
 }
 
 impl Region {
+    /// Only another broker sends plain names, such as `orders` and `orders/3`. Pulsar's layout cannot store both.
+    async fn create_to_receive(&self, name: &str) -> Result<Option<EmbeddedTopic>, Error> {
+        if name.starts_with("persistent://") {
+            return self.topic_or(name, Absent::Create).await;
+        }
+        let _turn = self.plain_names.lock().await;
+        let is_nested = is_nested(&*self.store, name).await;
+        if is_nested.map_err(|error| Error::advised(error.advice(), error))? {
+            return Err(Error::invalid(format!(
+                "a region cannot store {name} beside a topic whose name differs only by further parts \
+                 after a `/`; let the source name its topics persistent://tenant/namespace/topic"
+            )));
+        }
+        self.topic_or(name, Absent::Create).await
+    }
+
     pub(super) async fn topic_or(
         &self,
         name: &str,
