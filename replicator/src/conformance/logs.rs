@@ -1,6 +1,8 @@
 //! The rules of [`Logs`] and [`AppendLog`].
 
+use std::collections::HashMap;
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -9,6 +11,7 @@ use async_trait::async_trait;
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
 use georepl_cursor::StartAt;
+use tokio::sync::watch;
 
 use super::harness::{
     Check, Checked, DEFAULT_TIMEOUT, Failures, checks, ensure, expect, expect_messages, messages,
@@ -19,7 +22,7 @@ use super::source::{SourceFixture, check_source};
 use crate::message::Message;
 use crate::producer::{LogsReceiver, OpenedSession, Opening, RemoteProducer, SessionEvents};
 use crate::session::OpenError;
-use crate::source::{AppendLog, LogCursor, LogSource, Logs, TopicLog};
+use crate::source::{AppendLog, Log, LogCursor, LogSource, Logs, TopicLog};
 use crate::verify::Item;
 
 /// Gives [`check_logs`] access to a cluster of your broker. A method may panic to report a failure.
@@ -149,11 +152,14 @@ struct Cluster<'a> {
     fixture: &'a dyn LogsFixture,
     node: AtomicUsize,
     leader: parking_lot::Mutex<Arc<dyn Logs>>,
+    /// By topic of the source's suite, the index after the last message.
+    ends: parking_lot::Mutex<HashMap<String, watch::Sender<u64>>>,
 }
 
 impl<'a> Cluster<'a> {
     async fn new(fixture: &'a dyn LogsFixture) -> Self {
-        Self { fixture, node: AtomicUsize::new(0), leader: fixture.lead(0).await.into() }
+        let leader = fixture.lead(0).await.into();
+        Self { fixture, node: AtomicUsize::new(0), leader, ends: parking_lot::Mutex::default() }
     }
 
     fn leader(&self) -> Arc<dyn Logs> {
@@ -183,14 +189,23 @@ impl SourceFixture for Cluster<'_> {
         let (logs, topic) = (self.fail_over().await, Self::source_topic(topic));
         logs.open_for_append(&topic).await.expect("the leader creates the topic");
         let log = logs.open(&topic).await.expect("the leader opens the topic");
+        let log_end = *log.end().borrow();
+        let end = self
+            .ends
+            .lock()
+            .entry(topic)
+            .or_insert_with(|| watch::Sender::new(log_end))
+            .subscribe();
+        assert!(log_end >= *end.borrow(), "end() is {log_end}, below a message that was appended");
+        let log = Arc::new(UpToLastMessage { log, end });
         LogCursor::open(log, "east", StartAt::Earliest).await.expect("the cursor opens")
     }
 
     async fn append(&self, topic: &str, messages: Vec<Message>) {
-        let log = self.leader().open_for_append(&Self::source_topic(topic)).await;
-        append(&*log.expect("the leader opens the topic"), messages)
-            .await
-            .expect("the log appends");
+        let topic = Self::source_topic(topic);
+        let log = self.leader().open_for_append(&topic).await.expect("the leader opens the topic");
+        let last = append(&*log, messages).await.expect("the log appends");
+        self.ends.lock()[&topic].send_replace(last + 1);
     }
 
     fn timeout(&self) -> Duration {
@@ -226,6 +241,43 @@ impl RemoteFixture for Cluster<'_> {
 
     fn timeout(&self) -> Duration {
         self.fixture.timeout()
+    }
+}
+
+/// The source's suite expects a message at the last index, where a log may have a record of its own, such as a commit marker.
+struct UpToLastMessage {
+    log: Arc<dyn Log>,
+    end: watch::Receiver<u64>,
+}
+
+#[async_trait]
+impl Log for UpToLastMessage {
+    fn end(&self) -> watch::Receiver<u64> {
+        self.end.clone()
+    }
+
+    fn start(&self) -> u64 {
+        self.log.start()
+    }
+
+    fn bytes_from(&self, index: u64) -> u64 {
+        self.log.bytes_from(index)
+    }
+
+    async fn read_sparse(
+        &self,
+        indexes: Range<u64>,
+        max_bytes: u64,
+    ) -> io::Result<Vec<(u64, Message)>> {
+        self.log.read_sparse(indexes, max_bytes).await
+    }
+
+    async fn load_checkpoint(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
+        self.log.load_checkpoint(name).await
+    }
+
+    async fn store_checkpoint(&self, name: &str, checkpoint: Vec<u8>) -> io::Result<()> {
+        self.log.store_checkpoint(name, checkpoint).await
     }
 }
 
