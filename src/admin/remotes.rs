@@ -299,6 +299,7 @@ impl Admin {
     }
 
     async fn set_paused(&self, topic: &str, remote: &str, paused: bool) -> Result<bool, Error> {
+        self.manager.await_contact(&[topic.to_owned()]).await;
         let action = if paused { Action::Pause } else { Action::Resume };
         self.at_owner(Request::new(action, topic, remote)).await
     }

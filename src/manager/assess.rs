@@ -393,8 +393,8 @@ pub(super) fn describe(diagnosis: &Diagnosis) -> String {
         }
 
         Stall::Refused { .. } if diagnosis.state() == State::Blocked => {
-            "; allow the entry at the remote, or skip it; in a region you can also quarantine it, and \
-             one that was released needs georepl quarantine discard instead of a skip"
+            "; allow the entry at the remote, or skip it; unless the source is Pulsar, you can also quarantine \
+             it, and one that was released needs georepl quarantine discard instead of a skip"
         }
         _ => "",
     };

@@ -15,6 +15,8 @@ use tokio::time::sleep;
 
 /// The payload of a message that the logs refuse starts with this.
 pub const POISON: &str = "poison";
+/// The origin of a record that takes an index, and that no read returns.
+const MARKER: &str = "marker";
 /// The most messages that the logs take in one append.
 pub const APPEND_MESSAGES_MAX: usize = 40;
 
@@ -37,6 +39,10 @@ pub struct State {
     pub accepts_poison: bool,
     /// Whether an append stores the messages before a poison one. Otherwise it stores nothing.
     pub stores_until_poison: bool,
+    /// How many markers follow each append and each publish.
+    pub markers: usize,
+    /// Whether appends and checkpoints fail for lack of space.
+    pub is_full: bool,
     /// The calls that would sync a disk.
     pub syncs: u64,
     /// The messages that reads have returned.
@@ -118,7 +124,9 @@ impl LogCluster {
 
     /// Appends local messages, and creates the topic if necessary.
     pub fn publish(&self, topic: &str, messages: impl IntoIterator<Item = Message>) {
-        self.state().topic(topic).push(messages);
+        let mut state = self.state();
+        state.topic(topic).push(messages);
+        state.push_markers(topic);
     }
 
     /// Deletes the topic, or replaces it with a backup.
@@ -163,6 +171,18 @@ impl State {
         let new =
             || Topic { content: Content::default(), life: self.lives, end: watch::Sender::new(0) };
         self.topics.entry(name.to_owned()).or_insert_with(new)
+    }
+
+    fn push_markers(&mut self, topic: &str) {
+        let mut marker = Message::new("", 1);
+        marker.origin = Some(MARKER.into());
+        let markers = vec![marker; self.markers];
+        self.topic(topic).push(markers);
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        self.syncs += 1;
+        if self.is_full { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
     }
 }
 
@@ -239,7 +259,7 @@ impl Handle {
     /// How many of the messages an append stores, and its error.
     fn admit(&self, messages: &mut Vec<Message>) -> io::Result<(usize, Option<io::Error>)> {
         let mut state = self.enter()?;
-        state.syncs += 1;
+        state.sync()?;
         let is_poison = |message: &Message| message.payload.starts_with(POISON.as_bytes());
         if state.defect == Some(Defect::DropsPoison) {
             messages.retain(|message| !is_poison(message));
@@ -278,14 +298,16 @@ impl Log for Handle {
         self.end.borrow().saturating_sub(index) * 10
     }
 
-    async fn read(&self, indexes: Range<u64>, _: u64) -> io::Result<Vec<Message>> {
+    async fn read_sparse(&self, indexes: Range<u64>, _: u64) -> io::Result<Vec<(u64, Message)>> {
         sleep(Duration::from_millis(1)).await;
         let mut state = self.enter()?;
         state.messages_read += indexes.end - indexes.start;
         let Content { messages, start, .. } = &state.topics[&self.name].content;
         let read = messages.get(indexes.start as usize..indexes.end as usize);
         let read = read.filter(|_| indexes.start >= *start);
-        read.map(<[Message]>::to_vec).ok_or_else(|| io::Error::other("the log has no such message"))
+        let read = read.ok_or_else(|| io::Error::other("the log has no such message"))?;
+        let records = indexes.zip(read.iter().cloned());
+        Ok(records.filter(|(_, record)| record.origin.as_deref() != Some(MARKER)).collect())
     }
 
     async fn load_checkpoint(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
@@ -298,7 +320,7 @@ impl Log for Handle {
         sleep(Duration::from_millis(2)).await;
         let mut state = self.enter()?;
         let name = self.checkpoint_name(&state, name);
-        state.syncs += 1;
+        state.sync()?;
         state.topic(&self.name).content.checkpoints.insert(name, checkpoint);
         Ok(())
     }
@@ -315,6 +337,7 @@ impl AppendLog for Handle {
             sleep(Duration::from_millis(1)).await;
             end = self.enter()?.topic(&self.name).push(part.to_vec());
         }
+        self.enter()?.push_markers(&self.name);
         let returns_end = self.enter()?.defect == Some(Defect::ReturnsEnd);
         error.map_or_else(|| Ok(end.saturating_sub((!returns_end).into())), Err)
     }

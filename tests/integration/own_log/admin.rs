@@ -17,6 +17,10 @@ fn position(index: u64) -> Position {
     format!("0:{index}").parse().unwrap()
 }
 
+fn from_second(second: u64) -> Options {
+    Options::new().start(Start::Time(UNIX_EPOCH + Duration::from_secs(second)))
+}
+
 impl Broker {
     fn admin(&self) -> Admin {
         Admin::new(self.manager.clone())
@@ -85,8 +89,7 @@ async fn seek_is_guarded_and_works_without_a_replication() {
     let (west, east) = (Broker::new("west"), Broker::new("east"));
     west.cluster
         .publish(TOPIC, (0..10).map(|number| Message::new(number.to_string(), 1_000 * number)));
-    let late = Options::new().start(Start::Time(UNIX_EPOCH + Duration::from_secs(6)));
-    west.send_to(east.as_remote(), late).await;
+    west.send_to(east.as_remote(), from_second(6)).await;
     west.drain().await;
     assert_eq!(east.copies(), numbers(6..10));
 
@@ -100,7 +103,7 @@ async fn seek_is_guarded_and_works_without_a_replication() {
     west.manager.shutdown().await;
     let time = UNIX_EPOCH + Duration::from_secs(9);
     assert_eq!(admin.seek_to_time(TOPIC, "east", time, Mode::Force).await.unwrap().backlog, 1);
-    west.send_to(east.as_remote(), late).await;
+    west.send_to(east.as_remote(), from_second(6)).await;
     west.drain().await;
     assert_eq!(east.copies(), [numbers(6..10), numbers(9..10)].concat());
 }
@@ -157,9 +160,10 @@ async fn loss_at_the_remote_holds_retention_until_it_is_resent() {
 async fn resend_finds_the_loss_of_a_paused_replication_and_keeps_a_late_start() {
     let (west, east) = (Broker::new("west"), Broker::new("east"));
     west.publish(0..5);
-    west.send_to(east.as_remote(), Options::new().start(Start::Latest)).await;
+    west.send_to(east.as_remote(), from_second(1)).await;
     west.drain().await;
-    west.publish(5..10);
+    west.cluster
+        .publish(TOPIC, numbers(5..10).into_iter().map(|number| Message::new(number, 1_000)));
     west.drain().await;
     let admin = west.admin();
     admin.pause(TOPIC, "east").await.unwrap();
@@ -266,7 +270,7 @@ async fn manager_continues_the_cursor_of_a_single_replicator() {
     cursor.close().await.unwrap();
 
     west.publish(10..20);
-    let options = Options::new().start(Start::Latest).until_drained();
+    let options = from_second(1).until_drained();
     let progress = west.manager.start(TOPIC, &east.as_remote(), options).unwrap().finished().await;
     assert_eq!((progress.published, progress.duplicate, progress.failed), (10, 0, None));
     assert_eq!(east.copies(), numbers(0..20));
@@ -317,4 +321,50 @@ async fn stored_checkpoints_keep_their_meaning() {
     assert_eq!(west.admin().resume(TOPIC, "east").await, Ok(true));
     west.drain().await;
     assert_eq!(east.copies(), numbers(2..3));
+}
+
+#[tokio::test(start_paused = true)]
+async fn topic_can_be_paused_before_a_scan_has_found_it() {
+    let (west, _east) = replicated(1, Options::new()).await;
+    west.cluster.publish("clicks", [Message::now("0")]);
+    assert_eq!(west.admin().pause("clicks", "east").await, Ok(true));
+}
+
+#[tokio::test(start_paused = true)]
+async fn marker_at_the_remotes_last_index_does_not_hide_a_recreated_topic() {
+    let (west, east) = replicated(10, Options::new()).await;
+    west.replace(None).await;
+    west.cluster.state().markers = 1;
+    west.publish(10..19);
+    west.publish(19..29);
+    west.wait_for("remote-ahead").await;
+    assert_eq!((west.retain_from().await, east.copies()), (0, numbers(0..10)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn late_start_needs_a_time_and_ignores_the_times_of_copies() {
+    let (west, east) = (Broker::new("west"), Broker::new("east"));
+    let rule = Rule::new("*").to("east").options(Options::new().start(Start::Latest));
+    let refused = west.manager.apply(Rules::new().remote(east.as_remote()).rule(rule)).await;
+    assert!(refused.unwrap_err().to_string().contains("use Start::Time"));
+
+    let mut old_copy = Message::new("copy", 1);
+    old_copy.origin = Some("north".into());
+    west.cluster.publish(TOPIC, [Message::new("old", 1), Message::new("new", 2_000)]);
+    west.cluster.publish(TOPIC, vec![old_copy; 1_000]);
+    west.send_to(east.as_remote(), from_second(1)).await;
+    west.drain().await;
+    assert_eq!(east.copies(), ["new"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn quarantined_message_is_missing_at_a_remote_with_markers() {
+    let (west, east) = (Broker::new("west"), Broker::new("east"));
+    east.cluster.state().markers = 1;
+    west.cluster.publish(TOPIC, ["0", POISON, "2"].map(Message::now));
+    west.send_to(east.as_remote(), Options::new().poison(Poison::Quarantine { after: 1 })).await;
+    west.drain().await;
+    let reader = east.manager.log_remote().unwrap();
+    let report = west.admin().verify(TOPIC, "east", &*reader, || {}).await.unwrap();
+    assert_eq!((report.matched, report.missing), (2, 1), "{report:?}");
 }

@@ -59,7 +59,11 @@ impl History {
         let mut rng = fastrand::Rng::with_seed(seed);
         let poison = if rng.bool() { Poison::Block } else { Poison::Quarantine { after: 2 } };
         let world = World::new(Options::new().poison(poison)).await;
-        world.clusters.iter().for_each(|cluster| cluster.state().stores_until_poison = rng.bool());
+        for cluster in &world.clusters {
+            let mut state = cluster.state();
+            (state.stores_until_poison, state.markers) =
+                (rng.bool(), [0, 0, 1, 20][rng.usize(..4)]);
+        }
         let (backups, replaced, given_up) = Default::default();
         Self { world, rng, published: 0, backups, replaced, given_up, claims: 0 }
     }
@@ -90,6 +94,7 @@ impl History {
             }
             81..83 => self.replace(side, topic).await,
             83..86 => self.pause_or_resume(Link { from: side, topic }).await,
+            86..87 => self.fill_disk(side, topic).await,
             _ => {
                 self.operate().await;
                 "operate"
@@ -120,6 +125,16 @@ impl History {
             self.world.clusters[side].state().topic(topic).content.start = first;
         }
         "trim"
+    }
+
+    /// Retention runs while no write succeeds.
+    async fn fill_disk(&mut self, side: usize, topic: &str) -> &'static str {
+        self.world.clusters[side].state().is_full = true;
+        self.publish(1 - side, topic);
+        sleep(Duration::from_millis(self.rng.u64(..3_000))).await;
+        self.trim(side, topic).await;
+        self.world.clusters[side].state().is_full = false;
+        "fill the disk"
     }
 
     /// After a failover, the old leader learns only later that it has lost the topic.
@@ -199,7 +214,9 @@ impl History {
         let status = admin.status(&[link.topic.into()]).await.unwrap();
         let next = status.topics[0].cursors[0].mark_delete.map_or(0, |last| last.entry.get() + 1);
         let content = self.world.clusters[link.from].content(link.topic);
-        assert!(content.messages[next as usize].payload.starts_with(POISON.as_bytes()));
+        let is_local = |message: &&Message| message.origin.is_none();
+        let refused = content.messages[next as usize..].iter().find(is_local).unwrap();
+        assert!(refused.payload.starts_with(POISON.as_bytes()));
         admin.skip(link.topic, link.remote(), 1, Mode::Force).await.unwrap();
     }
 

@@ -2,8 +2,11 @@
 
 use std::sync::Arc;
 
+use futures::StreamExt;
 use georepl::manager::{Options, Remote};
 use georepl::peer::{self, Access, ListenerConfig, PeerConfig, PeerListener, PeerRemote};
+use georepl::replicator::Source;
+use georepl::replicator::verify::CopyReader;
 use georepl::{Admin, Manager, Message, Region, StartAt};
 
 use super::{Broker, TOPIC, eventually, numbers};
@@ -79,4 +82,34 @@ async fn log_replicates_to_a_region() {
     }
     let admin = Admin::new(west.manager.clone());
     assert_eq!(admin.verify(TOPIC, "east", &*client, || {}).await.unwrap().matched, 10);
+}
+
+#[tokio::test]
+async fn region_refuses_a_name_that_its_listing_would_omit() {
+    for topics in [[TOPIC, "orders/3"], ["orders/3", TOPIC]] {
+        let (west, east) =
+            (Broker::new("west"), Arc::new(Region::builder().name("east").in_memory()));
+        let listener = peer::listen(east.clone(), config("*")).await.unwrap();
+        west.cluster.publish(topics[0], [Message::now("first")]);
+        west.send_to(Remote::new("east", client(&[&listener])), Options::new()).await;
+        west.drain().await;
+        west.cluster.publish(topics[1], [Message::now("second")]);
+        west.manager.refresh().await;
+        let is_refused = || {
+            let detail = west.manager.replication(topics[1], "east").unwrap().snapshot().detail;
+            detail.is_some_and(|detail| detail.contains("a region cannot store"))
+        };
+        assert!(eventually(is_refused).await, "{:#?}", west.manager.snapshot());
+        assert_eq!(east.topics().await.unwrap(), [topics[0]]);
+    }
+}
+
+#[tokio::test]
+async fn listing_the_copies_creates_no_topic() {
+    let east = Broker::new("east");
+    let other = Manager::for_logs("east", Arc::new(east.cluster.node(1)));
+    let listeners = [listen(&east.manager, TOPIC).await, listen(&other, TOPIC).await];
+    let source = Source { cluster: "west".into(), topic: TOPIC.into() };
+    let copies = client(&[&listeners[0], &listeners[1]]).copies(&source).await.unwrap();
+    assert_eq!((copies.count().await, east.cluster.state().topics.len()), (0, 0));
 }

@@ -48,7 +48,7 @@ impl Broker {
     }
 
     async fn drain(&self) {
-        let drained = timeout(Duration::from_secs(600), self.manager.drained()).await;
+        let drained = timeout(Duration::from_secs(120), self.manager.drained()).await;
         drained.unwrap_or_else(|_| panic!("{:#?}", self.manager.snapshot())).unwrap();
     }
 

@@ -35,9 +35,10 @@ impl LogsFixture for Fixture {
 
 #[tokio::test(start_paused = true)]
 async fn append_only_logs_pass_the_suite() {
-    for stores_until_poison in [false, true] {
+    for (stores_until_poison, markers) in [(false, 0), (true, 0), (false, 1)] {
         let cluster = LogCluster::default();
         cluster.state().stores_until_poison = stores_until_poison;
+        cluster.state().markers = markers;
         check_logs(&Fixture(cluster)).await.unwrap();
     }
 }
@@ -205,4 +206,15 @@ async fn two_clusters_share_a_topic_through_a_crash() {
         source.drain().await;
         assert_eq!(east.cluster.payloads(TOPIC, Some(source.manager.name())), numbers(0..1_000));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn full_disk_does_not_stop_retention() {
+    let (west, east) = replicated(10, Options::new()).await;
+    east.manager.apply(Rules::new()).await.unwrap();
+    assert_eq!(east.manager.retain_from(TOPIC).await, Ok(10));
+    west.publish(10..20);
+    west.drain().await;
+    east.cluster.state().is_full = true;
+    assert_eq!(east.manager.retain_from(TOPIC).await, Ok(10));
 }
