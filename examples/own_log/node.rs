@@ -75,7 +75,7 @@ pub(crate) async fn run(settings: Settings) -> Result<(), Error> {
         Ok::<_, Error>(())
     };
     let work = async {
-        publish(&settings, &store).await?;
+        publish(&settings, &store, &manager).await?;
         manager.drained().await?;
         println!("{name} has replicated everything");
         std::future::pending().await
@@ -91,7 +91,7 @@ pub(crate) async fn run(settings: Settings) -> Result<(), Error> {
 }
 
 /// Publishes the numbers from 0 to each topic. After a restart, it continues after the last stored one.
-async fn publish(settings: &Settings, store: &Store) -> Result<(), Error> {
+async fn publish(settings: &Settings, store: &Store, manager: &Manager) -> Result<(), Error> {
     let mut topics = Vec::new();
     for number in 0..settings.topics {
         let topic = block_in_place(|| store.get_or_create(&format!("topic-{number}")))?;
@@ -107,7 +107,10 @@ async fn publish(settings: &Settings, store: &Store) -> Result<(), Error> {
             *next = end;
             tokio::task::yield_now().await;
         }
-        println!("{} has published {} messages to topic-0", settings.name, topics[0].1);
+        let sent: u64 =
+            manager.snapshot().iter().map(|replication| replication.counters.published).sum();
+        let (name, published) = (&settings.name, topics[0].1);
+        println!("{name} has published {published} messages to topic-0; sent in all: {sent}");
     }
     Ok(())
 }

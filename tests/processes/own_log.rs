@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use georepl::replicator::conformance::{LogsFixture, check_logs};
 use georepl::replicator::source::{AppendLog, Logs};
@@ -55,9 +56,13 @@ fn killed_brokers_lose_and_repeat_nothing() {
             brokers[index].tell(&address).unwrap();
         }
         let victim = rng.usize(..2);
-        for _ in 0..rng.usize(1..12) {
+        // Each kill interrupts a replication that has sent something.
+        let (mut rounds_left, start) = (rng.usize(1..12), Instant::now());
+        while rounds_left > 0 {
             let line = brokers[victim].wait_for(" has published ").unwrap();
             confirmed = confirmed.max(line.split(' ').next().unwrap().parse().unwrap());
+            rounds_left -= usize::from(!line.ends_with(": 0"));
+            assert!(start.elapsed() < Duration::from_secs(120), "nothing is replicated");
         }
         brokers[victim].child.kill().unwrap();
         assert_eq!(brokers[victim].child.wait().unwrap().code(), None, "it ran until the signal");
@@ -66,9 +71,6 @@ fn killed_brokers_lose_and_repeat_nothing() {
     for broker in &mut brokers {
         broker.child.kill().and_then(|()| broker.child.wait()).unwrap();
     }
-    let west = Store::open(&directory.join("west")).unwrap();
-    let copies = node::numbers(&west.get("topic-0").unwrap(), Some("east")).unwrap();
-    assert!(copies.len() > 10, "nothing was replicated between the kills");
 
     let messages = published(directory);
     assert!(messages >= confirmed, "a confirmed message is lost");
