@@ -38,7 +38,8 @@ pub(crate) fn run(
         scope.spawn(|| west.wait_until_replicated());
         east.wait_until_replicated();
     });
-    west.stop().and(east.stop())?;
+    let stopped = [west.stop(), east.stop()];
+    stopped.into_iter().collect::<Result<(), _>>()?;
     let count = count(directory)?;
     println!("each broker has all {count} messages of the other, once and in order");
     Ok(())

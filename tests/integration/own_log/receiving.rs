@@ -128,9 +128,10 @@ async fn copies_name_their_index_at_the_source() {
 #[tokio::test(start_paused = true)]
 async fn open_session_appends_nothing_after_a_loss() {
     let (west, east) = replicated(100, Options::new()).await;
-    let mut state = east.cluster.state();
-    state.topic(TOPIC).content.messages.truncate(60);
-    drop(state);
+    {
+        let mut state = east.cluster.state();
+        state.topic(TOPIC).content.messages.truncate(60);
+    }
     east.publish(0..50);
     west.publish(100..110);
     west.wait_for("remote-behind").await;
