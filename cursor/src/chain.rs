@@ -42,6 +42,7 @@ pub enum LedgerState {
     "ledger {next} is listed after ledger {last}, but ledger IDs must ascend; the topic's metadata or the \
      ledger ID generator is corrupt"
 )]
+#[doc(hidden)]
 pub struct LedgerOutOfOrder {
     /// The last ledger of the chain.
     pub last: LedgerId,

@@ -39,6 +39,7 @@ pub enum LedgerLayout {
     "unsupported ledger layout {0:?}; the flat, hierarchical, long hierarchical and legacy hierarchical \
      layouts are supported"
 )]
+#[doc(hidden)]
 pub struct UnsupportedLayout(String);
 
 impl LedgerLayout {

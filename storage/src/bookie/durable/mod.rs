@@ -55,6 +55,7 @@ const ANSWER_BYTES_MAX: usize = 4 << 20;
 
 /// The settings that all embedded bookies of a directory share.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub struct DurableConfig {
     /// The size limit of each of a bookie's two files, at which it becomes read-only. `None` uses
     /// the whole disk. A limit reserves another 8 MiB for fencing, recovery and deletion, which a
