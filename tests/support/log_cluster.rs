@@ -43,6 +43,8 @@ pub struct State {
     pub markers: usize,
     /// Whether appends and checkpoints fail for lack of space.
     pub is_full: bool,
+    /// Whether reads of messages fail.
+    pub is_unreadable: bool,
     /// The calls that would sync a disk.
     pub syncs: u64,
     /// The messages that reads have returned.
@@ -78,6 +80,8 @@ pub struct Content {
 pub enum Defect {
     /// Each node has its own checkpoints.
     LocalCheckpoints,
+    /// A checkpoint's name ends at its first dot, as after `Path::with_extension`.
+    CutsCheckpointNames,
     /// A deleted topic leaves its checkpoints to the next one.
     KeepsCheckpoints,
     /// A refusal looks like a failure of the disk.
@@ -252,6 +256,7 @@ impl Handle {
     fn checkpoint_name(&self, state: &State, name: &str) -> String {
         match state.defect {
             Some(Defect::LocalCheckpoints) => format!("{name} of node {}", self.node.index),
+            Some(Defect::CutsCheckpointNames) => name.split('.').take(1).collect(),
             _ => name.to_owned(),
         }
     }
@@ -301,6 +306,9 @@ impl Log for Handle {
     async fn read_sparse(&self, indexes: Range<u64>, _: u64) -> io::Result<Vec<(u64, Message)>> {
         sleep(Duration::from_millis(1)).await;
         let mut state = self.enter()?;
+        if state.is_unreadable {
+            return Err(io::Error::other("the disk does not respond"));
+        }
         state.messages_read += indexes.end - indexes.start;
         let Content { messages, start, .. } = &state.topics[&self.name].content;
         let read = messages.get(indexes.start as usize..indexes.end as usize);

@@ -47,7 +47,8 @@ pub trait LogsFixture: Send + Sync {
 
 /// Checks a broker's logs as a source and as a remote, across restarts, moves and deletions.
 ///
-/// It includes [`check_source`] and [`check_remote`]. The topics have names such as `conformance-owners_increase`.
+/// Once the basic rules hold, it runs [`check_source`] and [`check_remote`]. The topics have names such as
+/// `conformance-owners_increase`.
 ///
 /// # Errors
 /// [`Failures`] names each violated rule.
@@ -60,14 +61,13 @@ pub fn check_logs(fixture: &dyn LogsFixture) -> BoxFuture<'_, Result<(), Failure
         let checks = checks![subject;
             topics_are_listed_until_they_are_deleted,
             append_returns_the_last_index,
+            each_name_has_its_own_checkpoint,
             checkpoints_move_with_their_topic,
             checkpoints_are_deleted_with_their_topic,
         ];
-        let results = [
-            run(checks, fixture.timeout()).await,
-            check_source(cluster).await,
-            check_remote(cluster).await,
-        ];
+        // The other suites rely on these rules, and would only wait for their timeouts.
+        run(checks, fixture.timeout()).await?;
+        let results = [check_source(cluster).await, check_remote(cluster).await];
         let checks = Vec::from_iter(
             results.into_iter().filter_map(Result::err).flat_map(|failed| failed.checks),
         );
@@ -103,11 +103,13 @@ async fn append_returns_the_last_index(Subject { cluster, topic }: Subject<'_>) 
     let mut end = logs.open(&topic).await?.end();
     for numbers in [0..1, 1..4] {
         let last = numbers.end - 1;
+        end.mark_unchanged();
         let index = append(&*log, messages(numbers)).await?;
         ensure(*log.end().borrow() > index, || {
             format!("end() is not above the returned index {index}")
         })?;
         // An earlier receiver has to see the append too, or a replicator would never wake up.
+        end.changed().await?;
         end.wait_for(|end| *end > index).await?;
         let found = log.read_sparse(index..index + 1, u64::MAX).await?;
         expect_messages(
@@ -115,6 +117,19 @@ async fn append_returns_the_last_index(Subject { cluster, topic }: Subject<'_>) 
             [last],
             None,
         )?;
+    }
+    Ok(())
+}
+
+async fn each_name_has_its_own_checkpoint(Subject { cluster, topic }: Subject<'_>) -> Checked {
+    let log = cluster.leader().open_for_append(&topic).await?;
+    let names = ["georepl.remotes", "georepl.received", "east", "east.2"];
+    for name in names {
+        log.store_checkpoint(name, name.into()).await?;
+    }
+    for name in names {
+        let loaded = log.load_checkpoint(name).await?.map(String::from_utf8).transpose()?;
+        expect(&format!("the checkpoint {name}"), loaded.as_deref(), Some(name))?;
     }
     Ok(())
 }

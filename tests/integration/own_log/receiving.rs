@@ -47,6 +47,7 @@ async fn append_only_logs_pass_the_suite() {
 async fn wrong_adapters_fail_the_check_of_their_rule() {
     for (defect, check) in [
         (Defect::LocalCheckpoints, "checkpoints_move_with_their_topic"),
+        (Defect::CutsCheckpointNames, "each_name_has_its_own_checkpoint"),
         (Defect::KeepsCheckpoints, "checkpoints_are_deleted_with_their_topic"),
         (Defect::RefusesAsFailure, "unstorable_message_is_refused_alone"),
         (Defect::DropsPoison, "unstorable_message_is_refused_alone"),
