@@ -54,6 +54,8 @@ struct State {
     owner: u64,
     /// What the stored checkpoint needs of the log.
     stored_floor: u64,
+    /// The log has refused the last checkpoint.
+    has_failed_write: bool,
     is_write_scheduled: bool,
     log_end: u64,
     holes: Holes,
@@ -188,6 +190,13 @@ impl LogCursor {
     pub fn retain_from(&self) -> u64 {
         let state = self.state.lock();
         state.stored_floor.min(state.floor())
+    }
+
+    /// The first index that the cursor needs by what the remote has confirmed. `None` unless the last write has failed.
+    pub(super) fn unstored_floor(&self) -> Option<u64> {
+        let state = self.state.lock();
+        let published = state.machine.progress().published().filter(|_| state.has_failed_write)?;
+        Some(state.floor().min(published.entry.get()))
     }
 
     /// Ends all reads and stores a final checkpoint. Shut the replicator down first.
@@ -328,7 +337,9 @@ impl LogCursor {
             self.state.lock().tail.take_fingerprints(tail);
         }
         let store = || self.log.store_checkpoint(&self.name, checkpoint::encode(&record));
-        callback::run("Log::store_checkpoint", store).await??;
+        let stored = callback::run("Log::store_checkpoint", store).await?;
+        self.state.lock().has_failed_write = stored.is_err();
+        stored?;
         self.state.lock().stored_floor = floor;
         *is_finished = is_closed;
         Ok(())
@@ -372,6 +383,7 @@ impl State {
             sinks: Vec::new(),
             owner,
             stored_floor: 0,
+            has_failed_write: false,
             is_write_scheduled: false,
             log_end,
             holes: Holes::default(),

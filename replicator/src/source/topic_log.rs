@@ -54,6 +54,12 @@ impl TopicLog {
         cursor.acknowledged_index()
     }
 
+    /// As [`LogCursor::retain_from`]. While the cursor cannot store its checkpoint, as on a full disk, the messages before
+    /// the remote's last one are released too. After a crash, the remote's watermark has to confirm that.
+    pub fn retain_from(cursor: &LogCursor) -> u64 {
+        cursor.retain_from().max(cursor.unstored_floor().unwrap_or(0))
+    }
+
     /// From the log's start to its end.
     pub fn indexes(&self) -> io::Result<Range<u64>> {
         let start = log::start(&*self.0)?;
@@ -114,31 +120,26 @@ impl TopicLog {
         }
     }
 
-    /// The index after the last local message that was published before `time_ms`, by binary search. Copies from other
-    /// clusters arrive late, so their times are not in order.
+    /// The index of the first local message that was published at or after `time_ms`, or the log's end. Producers may set
+    /// the times, so a binary search could pass such a message.
     pub async fn index_at(&self, time_ms: u64) -> io::Result<u64> {
-        let Range { start: mut low, end: mut high } = self.indexes()?;
-        while low < high {
-            let middle = low + (high - low) / 2;
-            match self.first_local(middle..high).await? {
-                Some((index, message)) if message.publish_time_ms < time_ms => low = index + 1,
-                _ => high = middle,
+        let mut indexes = self.indexes()?;
+        let find = |item: &Item<(u64, Message)>| match item {
+            Item::Entry((index, message)) if message.origin.is_none() => {
+                (message.publish_time_ms >= time_ms).then_some(*index)
             }
-        }
-        Ok(low)
-    }
-
-    async fn first_local(&self, mut indexes: Range<u64>) -> io::Result<Option<(u64, Message)>> {
-        let mut count = 1;
+            _ => None,
+        };
         while !indexes.is_empty() {
-            let found = log::search(&*self.0, indexes.clone(), count, READ_BYTES).await.messages?;
-            indexes.start = found.last().map_or(indexes.end, |(index, _)| index + 1);
-            if let Some(local) = found.into_iter().find(|(_, message)| message.origin.is_none()) {
-                return Ok(Some(local));
+            let (items, next) = self.read_items(indexes.clone()).await?;
+            if let Some(index) = items.iter().find_map(find) {
+                return Ok(index);
             }
-            count = READ_MESSAGES;
+            indexes.start = next;
+            // A log in memory never waits, and the caller may want to cancel.
+            tokio::task::yield_now().await;
         }
-        Ok(None)
+        Ok(indexes.end)
     }
 
     /// The entries that a cursor reads, up to the log's current end.

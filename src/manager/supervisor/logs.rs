@@ -6,7 +6,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use georepl_cursor::StartAt;
-use georepl_replicator::__private::TopicLog;
+use georepl_replicator::__private::{Fallback, TopicLog};
 use georepl_replicator::Replicator;
 use georepl_replicator::source::LogSource;
 use tokio::time::{sleep, timeout};
@@ -19,6 +19,7 @@ use crate::manager::attempt::{
 };
 use crate::manager::job::Job;
 use crate::manager::replication::{Finish, Phase};
+use crate::manager::watermarks::{Checked, ask};
 use crate::manager::{Start, monitor, pulsar};
 use crate::source::logs::{Attended, LogsSource, pause, unresolved};
 use crate::source::{RunOptions, TopicSource};
@@ -64,7 +65,11 @@ impl<'a> LogAttempt<'a> {
         // With the turn, `Manager::release_topic` cannot miss a log that is being opened.
         let _turn = replication.turn().await;
         let log = self.source.open(self.job.topic()).await?;
+        let confirmed = self.confirmed_deletions(&log).await?;
         let cursor = self.source.attend(&log, self.job.link(), self.first_start()).await?;
+        if confirmed > 0 {
+            cursor.skip(confirmed).await?;
+        }
         let progress = cursor.progress();
         replication.set_anchor(None, cursor.backlog());
         replication.set_quarantine(progress.kept.len());
@@ -88,6 +93,30 @@ impl<'a> LogAttempt<'a> {
         let producer = pulsar::guard(self.job, cursor.clone(), remote.producer.clone());
         let replicator = run_replicator(self.job, cursor.clone(), None, producer).await?;
         Ok(Started { log, cursor, replicator: Some(replicator) })
+    }
+
+    /// How many messages after the stored cursor retention has deleted, if the remote has all of them. A crash on a full
+    /// disk leaves such a cursor.
+    async fn confirmed_deletions(&self, log: &TopicLog) -> Result<u64, Error> {
+        let (remote, start) = (&self.job.remote, log.indexes()?.start);
+        let stored = log.inspect_cursor(remote.name()).await?;
+        let deleted =
+            stored.map_or(0, |cursor| start.saturating_sub(TopicLog::next_index(&cursor)));
+        if deleted == 0 {
+            return Ok(0);
+        }
+        let topics = [self.job.topic().to_owned()];
+        let has_all = |Checked { before, received, .. }: &Checked| {
+            received.watermark.is_some_and(|last| {
+                last.incarnation == before.incarnation && last.position.entry.get() + 1 >= start
+            })
+        };
+        match ask(self.source, remote, &topics, Fallback::Handshakes).await.remove(0) {
+            Ok(checked) => Ok(if checked.as_ref().is_some_and(has_all) { deleted } else { 0 }),
+            // The remote keeps no watermarks, so the replicator blocks at the deleted messages.
+            Err(error) if error.kind() == ErrorKind::InvalidInput => Ok(0),
+            Err(error) => Err(error),
+        }
     }
 
     async fn first_start(&self) -> Result<StartAt, Error> {

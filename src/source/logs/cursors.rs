@@ -84,7 +84,7 @@ impl LogsSource {
         self.set_listed(&log, link, false).await
     }
 
-    fn attended(&self, (topic, remote): Link<'_>) -> Option<Arc<LogCursor>> {
+    pub(super) fn attended(&self, (topic, remote): Link<'_>) -> Option<Arc<LogCursor>> {
         self.cursors.attended.lock().get(&(topic.to_owned(), remote.to_owned())).cloned()
     }
 

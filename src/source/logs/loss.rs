@@ -24,7 +24,8 @@ impl Lost {
         let last = progress.loss.and(progress.last_published)?.position;
         let kept = failback::last_kept(progress).ok().flatten();
         let first = kept.map_or(0, |kept| kept.entry.get() + 1);
-        Some(Self { indexes: first..last.entry.get() + 1, log_start })
+        // After a crash on a full disk, the stored progress lacks the last confirmations.
+        Some(Self { indexes: first..log_start.max(last.entry.get() + 1), log_start })
     }
 
     /// How many of them are before `index`.
@@ -45,10 +46,12 @@ impl Lost {
 
 /// The loss on either side, unless an operator has resolved it.
 pub(crate) fn unresolved(cursor: &LogCursor) -> Option<Finding> {
-    match remote_loss(&cursor.progress()) {
-        Some(loss) => Some(loss.remedy(Remedy::Resend)),
-        None => Some(Finding::with_figures("source-loss", of_source(cursor)?)),
-    }
+    let at_source = || Some(Finding::with_figures("source-loss", of_source(cursor)?));
+    at_remote(&cursor.progress()).or_else(at_source)
+}
+
+pub(super) fn at_remote(progress: &Progress) -> Option<Finding> {
+    remote_loss(progress).map(|loss| loss.remedy(Remedy::Resend))
 }
 
 pub(super) fn of_source(cursor: &LogCursor) -> Option<&'static str> {

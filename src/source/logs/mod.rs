@@ -88,12 +88,15 @@ impl LogsSource {
         let (progress, backlog) = (cursor.progress(), Some(cursor.backlog()));
         let lost = loss::Lost::of(&progress, indexes.start);
         let deleted = lost.as_ref().and_then(loss::Lost::describe_deleted);
+        // A supervisor first asks the remote whether it has the messages that retention has deleted.
+        let awaits_remote =
+            self.attended(link).is_none() && TopicLog::next_index(&cursor) < indexes.start;
         Ok(ReplicationRecord {
             cursor: CursorRecord { name, mark_delete: mark_delete(&cursor), backlog, error: None },
             reached: Some(cursor.acknowledged()),
             options: RunOptions::of(&progress),
             paused_for: pause::paused_for(&progress),
-            loss: unresolved(&cursor),
+            loss: if awaits_remote { loss::at_remote(&progress) } else { unresolved(&cursor) },
             lost_entries: lost.map_or(0, |lost| lost.before(TopicLog::next_index(&cursor))),
             notes: Vec::from_iter(deleted.map(|text| Finding::with_figures("unrecoverable", text))),
             quarantine: progress.kept,

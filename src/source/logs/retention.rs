@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use georepl_replicator::__private::TopicLog;
+
 use super::LogsSource;
 use crate::error::Error;
 
@@ -41,7 +43,7 @@ impl LogsSource {
         let mut first = self.receiver.checkpoint(topic).await?;
         for remote in &remotes {
             let cursor = self.find_cursor(&log, (topic, remote)).await?;
-            first = first.min(cursor.map_or(start, |cursor| cursor.retain_from()));
+            first = first.min(cursor.map_or(start, |cursor| TopicLog::retain_from(&cursor)));
         }
         Ok(first.max(start))
     }
