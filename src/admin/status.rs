@@ -336,7 +336,9 @@ impl Admin {
             };
         let mut warnings =
             Vec::from_iter(record.warning.map(|it| Finding::new("topic", it).topic(&*topic)));
-        warnings.extend(self.manager.unconfirmed(&topic));
+        let unpaused = replications.iter().filter(|(_, stored, _)| stored.paused_for.is_none());
+        let unpaused = Vec::from_iter(unpaused.map(|(remote, ..)| remote.as_str()));
+        warnings.extend(self.manager.unconfirmed(&topic, &unpaused));
         let mut cursors = Vec::from_iter(record.cursors.into_iter().map(CursorStatus::of));
         for (remote, stored, found) in replications {
             warnings.extend(stored.warning.clone().map(|it| it.topic(&*topic).remote(&*remote)));

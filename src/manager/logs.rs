@@ -84,23 +84,34 @@ impl Manager {
         let _ = timeout(CONTACT_TIMEOUT, contact).await;
     }
 
-    /// Why nothing shows that the remotes of a broker's log still have what they have confirmed. Only an open session does.
-    pub(crate) fn unconfirmed(&self, topic: &str) -> Vec<Finding> {
+    /// Why nothing shows that the remotes of a broker's log get its messages, and still have what they have confirmed. Only
+    /// an open session does. `unpaused` are the remotes of the topic's cursors that are not paused.
+    pub(crate) fn unconfirmed(&self, topic: &str, unpaused: &[&str]) -> Vec<Finding> {
         if self.source().logs().is_none() {
             return Vec::new();
         }
+        let finding = |remote: &str, cause: String| {
+            let detail = format!("{cause}, so what the remote has is unknown");
+            Finding::new("unconfirmed", detail).remote(remote)
+        };
         let without_session = |replication: Replication| {
             let Snapshot { state, connected, reason, remote, .. } = replication.snapshot();
-            let is_reported = matches!(state, State::Blocked | State::Paused | State::Idle);
-            let detail = format!(
-                "the replication has no session ({reason}), so what the remote has is unknown"
-            );
-            (!connected && !is_reported)
-                .then(|| Finding::new("unconfirmed", detail).remote(&*remote))
+            let cause = match state {
+                State::Blocked | State::Paused | State::Idle => return None,
+                _ if !connected => format!("the replication has no session ({reason})"),
+                State::Retrying => format!("the replication keeps failing ({reason})"),
+                _ => return None,
+            };
+            Some(finding(&remote, cause))
         };
-        let unruled = self.0.context.rule_errors.lock().get(topic).map(Error::finding);
-        let findings = self.slots().replications_of(topic).into_iter().filter_map(without_session);
-        findings.chain(unruled).map(|finding| finding.topic(topic)).collect()
+        let mut findings = Vec::from_iter(
+            self.slots().replications_of(topic).into_iter().filter_map(without_session),
+        );
+        for remote in unpaused.iter().filter(|remote| self.replication(topic, remote).is_none()) {
+            findings.push(finding(remote, "no rule in force replicates the topic".into()));
+        }
+        findings.extend(self.0.context.rule_errors.lock().get(topic).map(Error::finding));
+        findings.into_iter().map(|finding| finding.topic(topic)).collect()
     }
 
     fn try_logs(&self, method: &str) -> Result<&LogsSource, Error> {
