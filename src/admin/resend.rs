@@ -101,6 +101,15 @@ impl Admin {
         unasked.chain(unstored.into_iter().flatten()).next().map_or(Ok(()), Err)
     }
 
+    /// Stores a loss that a report has found in the copy of a broker's log, so that retention keeps the originals. A
+    /// region's watch does that by itself.
+    pub(super) async fn hold_loss(&self, link: Link<'_>, checked: &Checked) -> Result<(), Error> {
+        if self.source().logs().is_some() && checked.comparison.standing == Standing::Lost {
+            record(self.source(), self.manager.slots(), link, checked).await?;
+        }
+        Ok(())
+    }
+
     /// For a command that has connected to the remote itself.
     pub(crate) fn with_remote(self, remote: Remote) -> Self {
         Self { remote: Some(Arc::new(remote)), ..self }
@@ -224,6 +233,9 @@ impl Admin {
         let Some(logs) = self.source().logs() else {
             return self.plan_in_region((topic, remote), checked).await;
         };
+        if let Some(checked) = checked {
+            self.hold_loss((topic, remote), checked).await?;
+        }
         let stored = logs.cursor((topic, remote), Mode::DryRun).await?.progress();
         let progress = known_progress(stored, checked, remote)?;
         logs.plan_resend((topic, remote), &progress, |kept| checksum_at(kept, checked)).await

@@ -1,10 +1,12 @@
 //! Compares a topic with its copy at a remote.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt};
-use georepl_replicator::__private::{Comparison, CursorState, Fallback, Standing};
+use georepl_replicator::__private::{CursorState, Fallback, Received, Standing};
 use georepl_replicator::Source;
 use georepl_replicator::verify::{
     Copied, CopyReader, Digest, Item, Passes, Report, Scan, Series, Stored, VerifyError,
@@ -14,13 +16,14 @@ use parking_lot::Mutex;
 use super::Admin;
 use crate::error::{Error, ErrorKind};
 use crate::manager::Retries;
+use crate::manager::watermarks::Checked;
 use crate::source::{Depth, Link, Replicated, RunOptions, TopicRecord};
 
 impl Admin {
     /// Compares a topic, by content, with what the cluster `remote` has received of it. That
-    /// includes restored and forwarded entries. It changes nothing,
-    /// uses bounded memory, and may run during replication. `on_entry` is called for each
-    /// entry that both sides have.
+    /// includes restored and forwarded entries. It changes no topic,
+    /// uses bounded memory, and may run during replication. A loss that it finds holds back the source's
+    /// retention. `on_entry` is called for each entry that both sides have.
     ///
     /// # Errors
     /// [`ErrorKind::NotFound`], [`ErrorKind::Unreachable`], or either topic cannot be read.
@@ -130,9 +133,10 @@ impl Admin {
                 acknowledged: state.mark_delete,
                 next: state.next,
             };
-            let mut watermark = compare_watermark(&cursor, reader, &source, Fallback::None).await;
+            let listed = reader.read_watermark(&source, Fallback::None).await;
+            let mut watermark = listed.map(|received| compare_watermark(&cursor, received?));
             if let Some(Ok(found)) = &watermark {
-                state.progress.clone_from(&found.progress);
+                state.progress.clone_from(&found.comparison.progress);
             }
             // Without the cursor, only the remote shows that it is meant to get other clusters' entries.
             let lacks_cursor = state.mark_delete.is_none() && self.source().region().is_some();
@@ -150,8 +154,12 @@ impl Admin {
             #[cfg(feature = "pulsar")]
             state.subscriptions.into_iter().for_each(|positions| passes.require(positions));
             passes.allow_unplaced(unplaced);
-            if reader.stores_messages(&source.cluster).await? {
+            let is_own_log = reader.stores_messages(&source.cluster).await?;
+            if is_own_log {
                 passes.compare_messages();
+            }
+            if self.source().logs().is_some() {
+                passes.compare_own_log(&state.progress);
             }
             if passes.has_skipped() {
                 let (entries, _) = self.source().originals(topic).await?;
@@ -159,8 +167,11 @@ impl Admin {
                 (0..matched).for_each(|_| on_entry());
             }
             let reached = Arc::new(Mutex::new(state.mark_delete));
+            let has_items = Arc::new(AtomicBool::new(false));
             while let Some(series) = passes.pending() {
-                let copies = reader.copies(&source).await?;
+                let seen = has_items.clone();
+                let note = move |batch: &Vec<_>| _ = seen.fetch_or(!batch.is_empty(), Relaxed);
+                let copies = reader.copies(&source).await?.inspect_ok(note).boxed();
                 let (originals, end) = self.originals(topic, from).await?;
                 let last = reached.clone();
                 let originals = originals.inspect_ok(move |batch| {
@@ -176,10 +187,18 @@ impl Admin {
             let is_in_doubt = report.matched == 0
                 && (report.trimmed_at_remote > 0 || cursor.progress.last_published.is_some());
             if watermark.is_none() && (is_in_doubt || report.missing > 0) {
-                watermark = compare_watermark(&cursor, reader, &source, Fallback::Handshakes).await;
+                // A log that has no copy and has deleted nothing has no watermark. A handshake would create its topic.
+                let received = match is_own_log && !has_items.load(Relaxed) {
+                    true => Some(Ok(Received::default())),
+                    false => reader.read_watermark(&source, Fallback::Handshakes).await,
+                };
+                watermark = received.map(|received| compare_watermark(&cursor, received?));
             }
             match watermark {
-                Some(Ok(found)) => state.progress = found.progress,
+                Some(Ok(found)) => {
+                    self.hold_loss((topic, remote), &found).await?;
+                    state.progress = found.comparison.progress;
+                }
                 Some(Err(cause)) if is_in_doubt => report.problems.push(format!(
                     "cannot tell whether the remote has trimmed its copies or lost them: {cause}"
                 )),
@@ -255,20 +274,13 @@ impl Admin {
     }
 }
 
-/// `None` if the remote keeps no watermark.
-async fn compare_watermark(
-    cursor: &CursorState,
-    reader: &dyn CopyReader,
-    source: &Source,
-    fallback: Fallback,
-) -> Option<Result<Comparison, String>> {
-    let received = reader.read_watermark(source, fallback).await?;
-    Some(received.and_then(|received| match cursor.compare(&received) {
-        found if found.standing == Standing::Restored => {
+fn compare_watermark(cursor: &CursorState, received: Received) -> Result<Checked, String> {
+    match Checked::new(cursor, received) {
+        found if found.comparison.standing == Standing::Restored => {
             Err("one side was restored since the last replication".into())
         }
         found => Ok(found),
-    }))
+    }
 }
 
 /// Whether the source has restored or forwarded another cluster's entry to the remote.

@@ -39,6 +39,7 @@ mod tests;
 pub(crate) use history::{Arrival, History, Request, Returns};
 pub(crate) use id::{Id, follows_trimmed, has_predecessors};
 pub(crate) use plan::{AtMark, Decision, Evidence, Handshake, Recheck, Resync};
+pub(crate) use record::late_start;
 pub use record::{Announcement, announce_resend, explain};
 pub(crate) use record::{Cause, Record};
 pub(crate) use selection::{Route, Selection};

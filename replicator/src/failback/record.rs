@@ -278,7 +278,7 @@ pub fn announce_resend(progress: &mut Progress) {
 }
 
 /// The entry after which the cursor was created, if only resends have moved it since.
-pub(super) fn late_start(progress: &Progress) -> Option<Position> {
+pub(crate) fn late_start(progress: &Progress) -> Option<Position> {
     match progress.incarnation {
         1 => Record::of(progress).start,
         _ => find_position(RESEND_START, &progress.others).filter(|_| Record::resends(progress)),

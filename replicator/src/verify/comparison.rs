@@ -36,6 +36,23 @@ pub struct Comparison {
     /// For each kind: its listed findings, and the sequence number that would extend the last one.
     findings: BTreeMap<FindingKind, (Vec<Finding>, Option<u64>)>,
     report: Report,
+    strays: Option<Strays>,
+}
+
+/// Where the copies are that are different or unexpected.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Strays {
+    /// The lowest source position that one of them names.
+    first_source: Position,
+    /// The position of the last one at the remote.
+    last: Position,
+}
+
+impl Strays {
+    /// Whether a copy belongs to the log that these came from, if the source has replaced that log.
+    pub(super) fn include(self, copy: &Copied) -> bool {
+        copy.source >= self.first_source && copy.position <= self.last
+    }
 }
 
 #[derive(Debug)]
@@ -67,6 +84,7 @@ impl Comparison {
             in_remote_gap: false,
             findings: BTreeMap::new(),
             report: Report::default(),
+            strays: None,
         }
     }
 
@@ -112,6 +130,10 @@ impl Comparison {
         None
     }
 
+    pub(super) const fn strays(&self) -> Option<Strays> {
+        self.strays
+    }
+
     /// The report, after the last items of both sides.
     pub fn finish(mut self) -> Report {
         while !self.unmatched.is_empty() {
@@ -123,7 +145,8 @@ impl Comparison {
 
     fn match_copy(&mut self, copy: Copied) -> Option<Original> {
         self.copies_seen += 1;
-        self.in_remote_gap = false;
+        // No original was read for such a copy, so the gap before it may still cover some.
+        self.in_remote_gap &= self.is_past_source_end(&copy);
         let finding = |kind| Finding { at: Some(copy.position), ..Finding::new(kind, copy.source) };
         let Some(Unmatched { original, .. }) = self.unmatched.remove(&copy.source) else {
             let earlier = self.matched.get(&copy.source).copied();
@@ -193,6 +216,12 @@ impl Comparison {
     /// Counts a finding, and lists it or extends the previous one of its kind.
     fn record(&mut self, finding: Finding, sequence: Option<u64>) {
         self.report.count(finding.kind, finding.entries);
+        if let (FindingKind::Different | FindingKind::Unexpected, Some(last)) =
+            (finding.kind, finding.at)
+        {
+            let earlier = self.strays.map_or(finding.first, |strays| strays.first_source);
+            self.strays = Some(Strays { first_source: earlier.min(finding.first), last });
+        }
         let (listed, next) = self.findings.entry(finding.kind).or_default();
         let is_full = listed.len() == Report::FINDINGS_PER_KIND;
         match listed.last_mut() {

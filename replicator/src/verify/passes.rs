@@ -6,20 +6,25 @@
 use std::collections::{BTreeSet, HashSet};
 use std::fmt;
 use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use futures::{StreamExt, TryStreamExt};
 use georepl_cursor::{Place, Position, Progress};
 use parking_lot::Mutex;
 
+use super::comparison::Strays;
 use super::content::{ContentIndex, ENTRIES_MAX, Search};
 use super::record::{Copied, Digest, Expectation, Item, Original, Series, VerifyError};
 use super::report::Report;
 use super::restored::Skipped;
-use super::scan::{CopyReader, Scan, Stored, compare, expectation, select_originals};
-use crate::failback::{Id, Record, Selection, last_kept};
+use super::scan::{CopyReader, Scan, Stored, expectation, merge, select_originals};
+use crate::failback::{Id, Record, Selection, last_kept, late_start};
 use crate::filter::{Verdict, decide};
 use crate::message::Facts;
+
+/// So many earlier logs of a topic are told from the current one. Each costs another pass.
+const REPLACED_MAX: usize = 8;
 
 /// The passes of one topic. Not part of the stable API.
 #[derive(Debug)]
@@ -28,6 +33,8 @@ pub struct Passes {
     done: BTreeSet<Series>,
     report: Report,
     digest_of: fn(&Facts<'_>) -> Digest,
+    /// The copies of the source's earlier logs. `None` if it cannot have had one.
+    replaced: Option<Vec<Strays>>,
 }
 
 #[derive(Debug)]
@@ -41,6 +48,8 @@ struct Source {
     kept: Option<Option<Position>>,
     /// The remote has never had these, so it cannot have trimmed them.
     quarantined: BTreeSet<Position>,
+    /// The cursor has started after this entry on purpose.
+    late_start: OnceLock<Position>,
     /// Set for a source that delivers only committed messages.
     needed: OnceLock<Needed>,
     /// What the cursor has skipped. The remote has a restored entry there only as a copy of its original.
@@ -80,6 +89,7 @@ impl Passes {
             mark_delete,
             kept: progress.loss.and_then(|_| last_kept(progress).ok()),
             quarantined: progress.kept.keys().copied().collect(),
+            late_start: OnceLock::new(),
             needed,
             skipped,
             matched,
@@ -91,12 +101,21 @@ impl Passes {
             done: BTreeSet::new(),
             report: Report::default(),
             digest_of: Digest::of,
+            replaced: None,
         }
     }
 
     /// For a remote that [stores plain messages](CopyReader::stores_messages).
     pub fn compare_messages(&mut self) {
         self.digest_of = Digest::of_messages;
+    }
+
+    /// For a broker's own log. A new or restored one reuses positions, and replicates only after a seek. From then on, the
+    /// copies that have no original count as trimmed at the source, and each original needs a later copy.
+    pub fn compare_own_log(&mut self, progress: &Progress) {
+        let has_seek = progress.incarnation >= progress.newest_incarnation.max(2);
+        self.replaced = has_seek.then(Vec::new);
+        let _ = late_start(progress).map(|start| self.source.late_start.set(start));
     }
 
     /// Makes a cursor's progress expect the entries of other clusters at the remote.
@@ -173,7 +192,9 @@ impl Passes {
             item => item,
         };
         let originals = originals.map_ok(move |batch| batch.into_iter().map(original).collect());
-        let source = self.source.clone();
+        let (source, replaced) = (self.source.clone(), self.replaced.clone().unwrap_or_default());
+        let replaced_copies = Arc::new(AtomicU64::new(0));
+        let count = replaced_copies.clone();
         let copy = move |item: Item<Copied>| {
             let (found, copy) = match item {
                 Item::Entry(copy) => (Series::Own(0), copy),
@@ -189,13 +210,26 @@ impl Passes {
             if found != series && is_comparable {
                 source.found.lock().insert(found);
             }
+            if found == series && replaced.iter().any(|strays| strays.include(&copy)) {
+                count.fetch_add(1, Ordering::Relaxed);
+                return None;
+            }
             (found == series).then_some(Item::Entry(copy))
         };
         let copies = copies.map_ok(move |batch| batch.into_iter().filter_map(&copy).collect());
         let end = end.filter(|_| {
             [Series::Own(self.source.log), Series::Relayed(self.source.log)].contains(&series)
         });
-        self.report.add(compare(originals.boxed(), end, copies.boxed(), on_pair).await?);
+        let comparison = merge(originals.boxed(), end, copies.boxed(), on_pair).await?;
+        if let Some((strays, replaced)) = comparison.strays().zip(self.replaced.as_mut())
+            && replaced.len() < REPLACED_MAX
+        {
+            // The series stays pending.
+            replaced.push(strays);
+            return Ok(());
+        }
+        self.report.add(comparison.finish());
+        self.report.trimmed_at_source += replaced_copies.load(Ordering::Relaxed);
         self.done.insert(series);
         Ok(())
     }
@@ -235,7 +269,8 @@ impl Source {
             let unplaced = self.unplaced.get().filter(|it| !it.is_empty());
             let is_there =
                 unplaced.is_some_and(|it| matches!(it.find(&Digest::of(facts)), Search::Found(_)));
-            return is_due.then(|| (Series::Own(*log), at, expected(!is_there)));
+            let is_left_out = Some(&at) <= self.late_start.get();
+            return is_due.then(|| (Series::Own(*log), at, expected(!is_there && !is_left_out)));
         };
         let is_skipped = self.skipped.get().is_some_and(|it| it.contains(&Place::before(at)));
         if is_skipped && facts.is_restored() && self.is_matched(Digest::of(facts)) {

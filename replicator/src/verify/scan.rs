@@ -231,9 +231,19 @@ pub(super) fn summarize<T: Send + 'static>(
 pub async fn compare(
     originals: Scan<Original>,
     source_end: Option<Position>,
+    copies: Scan<Copied>,
+    on_pair: impl FnMut(&Original, &Copied),
+) -> Result<Report, VerifyError> {
+    Ok(merge(originals, source_end, copies, on_pair).await?.finish())
+}
+
+/// As [`compare`], up to the report.
+pub(super) async fn merge(
+    originals: Scan<Original>,
+    source_end: Option<Position>,
     mut copies: Scan<Copied>,
     mut on_pair: impl FnMut(&Original, &Copied),
-) -> Result<Report, VerifyError> {
+) -> Result<Comparison, VerifyError> {
     let mut comparison = Comparison::new(source_end);
     let (mut originals, mut pending) = (originals.fuse(), VecDeque::new());
     while let Some(batch) = copies.try_next().await? {
@@ -260,5 +270,5 @@ pub async fn compare(
         batch.into_iter().for_each(|original| comparison.original(original));
         tokio::task::yield_now().await;
     }
-    Ok(comparison.finish())
+    Ok(comparison)
 }

@@ -29,6 +29,13 @@ pub(crate) struct Checked {
     pub(super) was_unchecked: bool,
 }
 
+impl Checked {
+    pub(crate) fn new(cursor: &CursorState, received: Received) -> Self {
+        let (before, comparison) = (cursor.progress.clone(), cursor.compare(&received));
+        Self { before, received, comparison, was_unchecked: false }
+    }
+}
+
 /// `None` if the topic has no cursor for the remote. The error is `Unreachable` if the whole request
 /// has failed, and `InvalidInput` if the remote cannot report watermarks.
 pub(crate) type Answer = Result<Option<Checked>, Error>;
@@ -75,8 +82,7 @@ async fn ask_page(
         let received = listed.next().expect("each name has a result").map_err(|cause| {
             Error::other(format!("{} cannot report what it has: {cause}", remote.name()))
         })?;
-        let comparison = cursor.compare(&received);
-        Ok(Some(Checked { before: cursor.progress, received, comparison, was_unchecked }))
+        Ok(Some(Checked { was_unchecked, ..Checked::new(&cursor, received) }))
     };
     Ok(cursors.into_iter().map(answer).collect())
 }

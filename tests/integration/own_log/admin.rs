@@ -6,6 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use georepl::admin::Mode;
 use georepl::manager::{Options, Rule, Rules, Start, State};
 use georepl::replicator::source::{LogCursor, Logs};
+use georepl::replicator::verify::Report;
 use georepl::replicator::{Poison, Replicator, ReplicatorConfig};
 use georepl::{Admin, ErrorKind, Manager, Message, Position, Region, StartAt};
 use georepl_tests::log_cluster::POISON;
@@ -24,6 +25,11 @@ fn from_second(second: u64) -> Options {
 impl Broker {
     fn admin(&self) -> Admin {
         Admin::new(self.manager.clone())
+    }
+
+    async fn verify(&self, remote: &Self) -> Report {
+        let reader = remote.manager.log_remote().unwrap();
+        self.admin().verify(TOPIC, "east", &*reader, || {}).await.unwrap()
     }
 
     async fn retain_from(&self) -> u64 {
@@ -367,4 +373,92 @@ async fn quarantined_message_is_missing_at_a_remote_with_markers() {
     let reader = east.manager.log_remote().unwrap();
     let report = west.admin().verify(TOPIC, "east", &*reader, || {}).await.unwrap();
     assert_eq!((report.matched, report.missing), (2, 1), "{report:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn start_time_keeps_every_later_message_and_verify_expects_no_earlier_one() {
+    let (west, east) = (Broker::new("west"), Broker::new("east"));
+    let time_of = |number| if (3..5).contains(&number) || number > 90 { 7_000 } else { 1_000 };
+    west.cluster
+        .publish(TOPIC, (0..100).map(|number| Message::new(number.to_string(), time_of(number))));
+    west.send_to(east.as_remote(), from_second(6)).await;
+    west.drain().await;
+    assert_eq!(east.copies(), numbers(3..100));
+    let report = west.verify(&east).await;
+    assert_eq!((report.matched, report.faults()), (97, 0), "{report:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn loss_that_verify_finds_during_a_pause_holds_retention_and_creates_no_topic() {
+    let (west, east) = replicated(30, Options::new()).await;
+    west.admin().pause(TOPIC, "east").await.unwrap();
+    east.replace(None).await;
+    assert_eq!(west.retain_from().await, 30);
+    assert_eq!(west.verify(&east).await.missing, 30);
+    assert_eq!(west.retain_from().await, 0);
+    assert!(!west.admin().status(&[]).await.unwrap().healthy);
+    assert!(east.cluster.state().topics.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn full_disk_releases_the_replicated_backlog_and_survives_a_crash() {
+    let (west, east) = replicated(10, Options::new()).await;
+    assert_eq!(west.retain_from().await, 10);
+    west.cluster.state().is_full = true;
+    west.publish(10..60);
+    west.drain().await;
+    let first = west.retain_from().await;
+    assert_eq!(first, 59);
+    west.cluster.state().topic(TOPIC).content.start = first;
+    west.cluster.kill(0);
+    west.cluster.state().is_full = false;
+
+    let west = Broker::on("west", &west.cluster);
+    west.publish(60..70);
+    west.send_to(east.as_remote(), Options::new()).await;
+    west.drain().await;
+    assert_eq!(east.copies(), numbers(0..70));
+}
+
+#[tokio::test(start_paused = true)]
+async fn verify_finds_where_a_restored_source_continues_and_accepts_the_result() {
+    let (west, east) = replicated(10, Options::new()).await;
+    assert_eq!(west.retain_from().await, 10);
+    let backup = west.cluster.content(TOPIC);
+    west.publish(10..40);
+    west.drain().await;
+    east.manager.apply(Rules::new()).await.unwrap();
+    assert_eq!(east.retain_from().await, 40);
+    east.cluster.state().topic(TOPIC).content.start = 20;
+    west.replace(Some(backup)).await;
+    west.publish(100..105);
+    west.wait_for("remote-ahead").await;
+    let report = west.verify(&east).await;
+    assert_eq!((report.missing, report.backlog, report.unexpected), (0, 5, 20), "{report:?}");
+
+    west.admin().seek(TOPIC, "east", StartAt::Position(position(10)), Mode::Force).await.unwrap();
+    west.publish(105..120);
+    west.drain().await;
+    let report = west.verify(&east).await;
+    assert_eq!((report.matched, report.trimmed_at_source, report.faults()), (20, 20, 0));
+
+    // A seek that goes back too far still shows.
+    west.admin().seek(TOPIC, "east", StartAt::Position(position(28)), Mode::Force).await.unwrap();
+    west.drain().await;
+    assert_eq!(west.verify(&east).await.repeated, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn status_is_unhealthy_while_reads_fail_or_no_rule_is_in_force() {
+    let (west, _east) = replicated(10, Options::new()).await;
+    west.cluster.state().is_unreadable = true;
+    west.publish(10..20);
+    sleep(Duration::from_secs(20)).await;
+    assert!(!west.admin().status(&[]).await.unwrap().healthy);
+    west.cluster.state().is_unreadable = false;
+    west.drain().await;
+    assert!(west.admin().status(&[]).await.unwrap().healthy);
+
+    west.manager.shutdown().await;
+    assert!(!Broker::on("west", &west.cluster).admin().status(&[]).await.unwrap().healthy);
 }

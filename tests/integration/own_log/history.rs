@@ -94,7 +94,8 @@ impl History {
             }
             81..83 => self.replace(side, topic).await,
             83..86 => self.pause_or_resume(Link { from: side, topic }).await,
-            86..87 => self.fill_disk(side, topic).await,
+            86..88 => self.fill_disk(side, topic).await,
+            88..90 => self.look_for_loss(Link { from: side, topic }).await,
             _ => {
                 self.operate().await;
                 "operate"
@@ -127,14 +128,36 @@ impl History {
         "trim"
     }
 
-    /// Retention runs while no write succeeds.
+    /// Retention runs while no write succeeds. The leader may crash before it can write again.
     async fn fill_disk(&mut self, side: usize, topic: &str) -> &'static str {
         self.world.clusters[side].state().is_full = true;
         self.publish(1 - side, topic);
+        self.publish(side, topic);
         sleep(Duration::from_millis(self.rng.u64(..3_000))).await;
         self.trim(side, topic).await;
+        let leader = self.world.clusters[side].state().leader(topic);
+        if let Some(node) = leader.filter(|_| self.rng.bool()) {
+            self.world.kill(side, node);
+        }
         self.world.clusters[side].state().is_full = false;
         "fill the disk"
+    }
+
+    /// Retention has to keep what a report has found to be lost, also during a pause.
+    async fn look_for_loss(&mut self, link: Link) -> &'static str {
+        let Some(manager) = self.world.leader(link.from, link.topic) else { return "nothing" };
+        let (admin, topics) = (Admin::new(manager.clone()), [link.topic.into()]);
+        let planned = admin.resend(link.remote(), &topics, Mode::DryRun).await;
+        let start = self.world.clusters[link.from].content(link.topic).start;
+        let lost =
+            self.missing(link).into_iter().map(|(index, _)| index).find(|index| *index >= start);
+        if let Some(lost) = lost.filter(|_| planned.is_ok_and(|plan| !plan.changed.is_empty())) {
+            assert!(
+                manager.retain_from(link.topic).await.unwrap() <= lost,
+                "{link:?} loses {lost}"
+            );
+        }
+        "look for a loss"
     }
 
     /// After a failover, the old leader learns only later that it has lost the topic.
@@ -269,9 +292,11 @@ impl History {
         let own = messages.filter(|(_, message)| message.origin.is_none());
         let own =
             own.map(|(index, message)| (index, String::from_utf8(message.payload.into()).unwrap()));
-        let is_excused =
-            |payload: &String| payload.starts_with(POISON) || self.given_up.contains(payload);
-        own.filter(|(_, payload)| !copies.contains(payload) && !is_excused(payload)).collect()
+        own.filter(|(_, payload)| !copies.contains(payload) && !self.is_excused(payload)).collect()
+    }
+
+    fn is_excused(&self, payload: &str) -> bool {
+        payload.starts_with(POISON) || self.given_up.contains(payload)
     }
 
     /// Returns whether every replication claims that its remote has everything.
@@ -323,19 +348,19 @@ impl History {
             }
             self.operate().await;
         }
-        for link in links().filter(|link| !self.replaced.contains(link.topic)) {
+        for link in links() {
             self.verify(link).await;
         }
     }
 
-    /// Only the poison messages may be missing.
+    /// Only the poison messages and those that were given up may be missing.
     async fn verify(&self, link: Link) {
         let reader = self.world.leader(1 - link.from, link.topic).unwrap().log_remote().unwrap();
         let admin = self.admin(link).unwrap();
         let report = admin.verify(link.topic, link.remote(), &*reader, || {}).await.unwrap();
         let own = self.world.clusters[link.from].payloads(link.topic, None);
-        let poison = own.iter().filter(|payload| payload.starts_with(POISON)).count() as u64;
-        assert!(report.missing <= poison, "{link:?}: {report:?}");
+        let excused = own.iter().filter(|payload| self.is_excused(payload)).count() as u64;
+        assert!(report.missing <= excused, "{link:?}: {report:?}");
         let others = [
             report.repeated,
             report.different,
