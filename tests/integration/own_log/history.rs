@@ -144,7 +144,7 @@ impl History {
     }
 
     /// Retention has to keep what a report has found to be lost, also during a pause.
-    async fn look_for_loss(&mut self, link: Link) -> &'static str {
+    async fn look_for_loss(&self, link: Link) -> &'static str {
         let Some(manager) = self.world.leader(link.from, link.topic) else { return "nothing" };
         let (admin, topics) = (Admin::new(manager.clone()), [link.topic.into()]);
         let planned = admin.resend(link.remote(), &topics, Mode::DryRun).await;
