@@ -18,6 +18,7 @@ use prost::Message as _;
 
 use self::commands::Envelope;
 pub use self::commands::*;
+pub(crate) use self::extensions::is_own_consumer_name;
 pub(super) use self::extensions::{AckSet, leading_ack_set, leading_mark_delete};
 
 /// What a broker takes beyond its largest message, for the command and the metadata.

@@ -11,6 +11,14 @@ use super::{GetOrCreateSchema, Lookup, MessageId, Packets, SIZE_BYTES, Schema, S
 /// The protocol version of Pulsar 3.0. An older broker closes the connection at that schema type.
 const AUTO_CONSUME_SINCE: i32 = 21;
 
+const CONSUMER_PREFIX: &str = "georepl-";
+
+/// Whether a georepl process has given a consumer this name.
+pub(crate) fn is_own_consumer_name(name: &str) -> bool {
+    let number = name.strip_prefix(CONSUMER_PREFIX).unwrap_or_default();
+    number.len() == 8 && number.bytes().all(|digit| digit.is_ascii_hexdigit())
+}
+
 impl Packets {
     /// A lookup with its `advertised_listener_name`.
     pub(in super::super) fn lookup(lookup: &Lookup, listener: Option<&String>) -> Self {
@@ -36,7 +44,7 @@ impl Packets {
         }
         // A broker tells consumers apart by host, name and ID, and each process starts with the same IDs.
         static NAME: LazyLock<String> =
-            LazyLock::new(|| format!("georepl-{:08x}", fastrand::u32(..)));
+            LazyLock::new(|| format!("{CONSUMER_PREFIX}{:08x}", fastrand::u32(..)));
         string::encode(CONSUMER_NAME_FIELD, &NAME, &mut command);
         if read_compacted {
             bool_field::encode(READ_COMPACTED_FIELD, &true, &mut command);

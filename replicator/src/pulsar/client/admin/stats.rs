@@ -10,6 +10,7 @@ use serde::{Deserialize, Deserializer};
 use crate::pulsar::client::address::Address;
 use crate::pulsar::client::consumer::{EXCLUSIVE, FAILOVER, KEY_SHARED, SHARED};
 use crate::pulsar::client::error::one_line;
+use crate::pulsar::wire::is_own_consumer_name;
 
 #[derive(Deserialize)]
 pub(crate) struct TopicStats {
@@ -173,10 +174,13 @@ impl Filtered {
 
 impl From<ListedClient> for Client {
     fn from(listed: ListedClient) -> Self {
+        // The proxy of Pulsar 2.10.3 and 2.11.0 hides the version, but not a consumer's name.
+        let is_georepl = listed.client_version.is_some_and(|version| version.contains("georepl"))
+            || listed.name.as_deref().is_some_and(is_own_consumer_name);
         Self {
             name: one_line(listed.name.as_deref().unwrap_or("?")),
             address: address(listed.address.as_deref().unwrap_or("?")),
-            is_georepl: listed.client_version.is_some_and(|it| it.contains("georepl")),
+            is_georepl,
             is_at_limit: listed.blocked_consumer_on_unacked_msgs == Some(true),
         }
     }
