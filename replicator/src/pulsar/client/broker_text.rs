@@ -62,6 +62,7 @@ impl Phrase {
             Self::Unloading => &[
                 "being unloaded",
                 "can't find owner",
+                "failed to find ownership",
                 "not served by this instance",
                 "temporarily unavailable",
                 "is fenced",

@@ -1,17 +1,20 @@
 //! Finds a topic's open transactions.
 
 use georepl_cursor::Place;
+use hyper::StatusCode;
 use parking_lot::Mutex;
 use serde::Deserialize;
 use tokio::time::Instant;
 
-use super::paths::{TRANSACTIONS, escaped, topic_path};
+use super::paths::{TRANSACTIONS, escaped, topic_path, topic_resource};
 use super::topics::SHARED_TIME;
 use super::{Admin, AdminError};
 use crate::pulsar::client::broker_text::Phrase;
 use crate::pulsar::client::error::PulsarError;
 use crate::pulsar::client::ledgers::parse_place;
 use crate::pulsar::wire::ServerError;
+
+const LOADS_MAX: usize = 3;
 
 /// When a broker last responded that its transaction coordinator is disabled.
 #[derive(Default)]
@@ -59,17 +62,25 @@ impl Admin<'_> {
 
     /// Where the entries begin that an open transaction hides from every reader. `None` if the broker reports none.
     pub(crate) async fn hidden_from(self, topic: &str) -> Result<Option<Place>, AdminError> {
-        let stats = self.transaction_stats(&buffer_path(topic)?).await?;
+        let stats = self.transaction_stats(topic, &buffer_path(topic)?).await?;
         Ok(stats.filter(|it| it.open > Some(0)).and_then(|it| parse_place(&it.last_visible?)))
     }
 
     /// `None` if transactions are disabled.
-    async fn transaction_stats(self, path: &str) -> Result<Option<Stats>, AdminError> {
+    async fn transaction_stats(self, topic: &str, path: &str) -> Result<Option<Stats>, AdminError> {
         let disabled = self.config.cache::<Disabled>();
         if disabled.0.lock().is_some_and(|time| time.elapsed() < SHARED_TIME) {
             return Ok(None);
         }
-        match self.read(path).await {
+        let mut stats = self.read(path).await;
+        // These routes know only the loaded topics. After a bundle has moved, `stats` loads the topic.
+        for _ in 0..LOADS_MAX {
+            if stats.as_ref().is_err_and(|error| error.has_status(StatusCode::NOT_FOUND)) {
+                self.get(&topic_resource(topic, "stats")?).await?;
+                stats = self.read(path).await;
+            }
+        }
+        match stats {
             Err(error) if error.says(Phrase::TransactionsDisabled) => {
                 *disabled.0.lock() = Some(Instant::now());
                 Ok(None)
@@ -79,7 +90,7 @@ impl Admin<'_> {
     }
 
     async fn count_open(self, topic: &str, path: &str) -> Result<u64, AdminError> {
-        let Some(stats) = self.transaction_stats(path).await? else { return Ok(0) };
+        let Some(stats) = self.transaction_stats(topic, path).await? else { return Ok(0) };
         match (&*stats.state, stats.open) {
             ("Initializing", _) => {
                 let message = format!("the broker is loading the transactions of {topic}");
