@@ -296,8 +296,16 @@ impl Change<'_> {
             (Some(State { clusters, .. }), resource)
                 if !(clusters.is_empty() || clusters.contains(cluster)) =>
             {
+                // Adding the remote to that list would start Pulsar's own replicator.
+                let remedy = match clusters.contains(self.rules.origin.cluster) {
+                    true => {
+                        "if the clusters share a configuration store, leave that list as it is, and use \
+                         --map with a namespace that --match does not select; otherwise check"
+                    }
+                    false => "check",
+                };
                 Err(PulsarError::Unfit(format!(
-                    "the remote's namespace {} belongs to {}, not to {cluster}; check the remote's \
+                    "the remote's namespace {} belongs to {}, not to {cluster}; {remedy} the remote's \
                      address and its cluster name",
                     resource.name(),
                     Vec::from_iter(clusters).join(", ")

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::{Either, select};
 use georepl_storage::Backoff;
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE, LOCATION};
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE, LOCATION, USER_AGENT};
 use hyper::{HeaderMap, Method, Request, Response, StatusCode};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -26,6 +26,8 @@ const RETRY: Backoff =
     Backoff { first: Duration::from_millis(50), longest: Duration::from_millis(500) };
 /// A read is sent again after this fraction of the request timeout.
 const SECOND_READ_DIVISOR: u32 = 6;
+/// A broker with `clientLibraryVersionCheckEnabled` refuses some requests without it.
+const CLIENT: &str = concat!("georepl/", env!("CARGO_PKG_VERSION"));
 const REDIRECTS_MAX: usize = 8;
 /// Topic lists, internal stats and messages can be large.
 const BODY_BYTES_MAX: usize = 64 << 20;
@@ -231,7 +233,16 @@ impl<'a> Transport<'a> {
                 }
                 response => response?,
             };
-            match (response.status(), self.redirect(&response)) {
+            match (response.status(), redirect(&response)) {
+                // The token goes with the request.
+                (StatusCode::TEMPORARY_REDIRECT, Some((next, _)))
+                    if self.hosts[0].tls && !next.tls =>
+                {
+                    return Err(PulsarError::Unfit(format!(
+                        "the admin API at {host} redirects to http://{next}, which has no TLS, as behind a \
+                         load balancer that ends TLS; use Pulsar's proxy as admin=URL"
+                    )));
+                }
                 (StatusCode::TEMPORARY_REDIRECT, Some(next)) => (address, target) = next,
                 (status, _) => {
                     let (head, body) = response.into_parts();
@@ -250,12 +261,6 @@ impl<'a> Transport<'a> {
         Err(PulsarError::link(host, format!("too many redirects (more than {REDIRECTS_MAX})")))
     }
 
-    /// Where a broker sends the request on to; never out of TLS, since the token goes with it.
-    fn redirect(&self, response: &Response<Bytes>) -> Option<(Address, String)> {
-        let (address, target) = http::split_url(response.headers().get(LOCATION)?.as_bytes())?;
-        (address.tls || !self.hosts[0].tls).then_some((address, target))
-    }
-
     async fn exchange(
         &self,
         address: &Address,
@@ -269,7 +274,8 @@ impl<'a> Transport<'a> {
             let mut request = Request::builder()
                 .method(&method)
                 .uri(target)
-                .header(CONTENT_TYPE, "application/json");
+                .header(CONTENT_TYPE, "application/json")
+                .header(USER_AGENT, CLIENT);
             if let Some(token) = &token {
                 request = request.header(AUTHORIZATION, format!("Bearer {token}"));
             }
@@ -301,4 +307,9 @@ impl<'a> Transport<'a> {
         }
         Ok(response)
     }
+}
+
+/// Where a broker sends the request on to.
+fn redirect(response: &Response<Bytes>) -> Option<(Address, String)> {
+    http::split_url(response.headers().get(LOCATION)?.as_bytes())
 }
