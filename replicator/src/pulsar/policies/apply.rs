@@ -281,7 +281,13 @@ impl Change<'_> {
         let (mut found, writes) = (self.read().await?, self.rules.writes);
         if let (None, Resource::Namespace(namespace)) = (&found, self.resource) {
             let outcome = if writes { PolicyOutcome::Copied } else { PolicyOutcome::Pending };
-            self.findings.push(self.finding("namespace", outcome));
+            let mut finding = self.finding("namespace", outcome);
+            if !writes
+                && let Some(refusal) = self.policies.creation_refusal(namespace, cluster).await?
+            {
+                (finding.outcome, finding.detail) = (PolicyOutcome::Failed, refusal);
+            }
+            self.findings.push(finding);
             if writes {
                 self.policies.create(namespace, cluster).await?;
                 found = self.read_until(|_| true).await?;

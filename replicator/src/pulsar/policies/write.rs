@@ -114,4 +114,30 @@ impl Policies {
             error => error,
         })
     }
+
+    /// Why [`create`](Self::create) would fail. It changes nothing.
+    pub(super) async fn creation_refusal(
+        &self,
+        namespace: &str,
+        cluster: &str,
+    ) -> Result<Option<String>, PulsarError> {
+        let tenant = namespace.split('/').next().unwrap_or_default();
+        // Only a superuser can read a tenant, or create it.
+        if let Some(stored) = permitted(self.admin().find(&tenant_path(namespace)).await)? {
+            let allowed = stored.as_ref().and_then(|stored| stored["allowedClusters"].as_array());
+            let is_allowed = allowed.is_none_or(|names| names.iter().any(|name| name == cluster));
+            return Ok((!is_allowed).then(|| {
+                format!(
+                    "the remote's tenant {tenant} lacks {cluster} in its allowedClusters; add it"
+                )
+            }));
+        }
+        Ok(match permitted(self.admin().find(&format!("namespaces/{tenant}")).await)? {
+            Some(Some(_)) => None,
+            _ => Some(format!(
+                "the remote has no tenant {tenant} that this role administers; have a superuser create \
+                 the tenant in {cluster}, with the role among its admin roles"
+            )),
+        })
+    }
 }
