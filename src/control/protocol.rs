@@ -362,6 +362,9 @@ pub(crate) struct CutoverRequest {
     pub(crate) undo: bool,
 }
 
+/// The aspect of a retention that would trim the copies.
+pub(crate) const HISTORY: &str = "history";
+
 /// One row of `check`.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct CheckRow {

@@ -16,13 +16,14 @@ use georepl::replicator::pulsar::failover::Subscriptions;
 use georepl::replicator::pulsar::source::Checked;
 use georepl::replicator::pulsar::{Grade, PulsarRemote, PulsarSource};
 
-use super::protocol::{CheckRow, Command};
+use super::protocol::{CheckRow, Command, HISTORY};
 use super::pulsar;
 use super::recall::missing_from_file;
 use crate::config::{Globs, Planned, Pulsar, Remote};
 
 const NAMESAKE: &str = "the remote's topic has messages or clients of its own, and replicate would merge \
     the two; if it is another team's, choose another name with --map";
+const TRIMS: &str = "; until then, the remote may trim copies that readers need";
 const BLOCKS: &str = "; until then, cutover answers NO-GO";
 
 /// Refuses a command that needs a region.
@@ -222,7 +223,9 @@ async fn check_grants(
 /// or, for its grants, may use later.
 fn difference(finding: &PolicyFinding, may_be_shared: bool) -> Checked {
     let PolicyFinding { resource, setting, outcome, source, remote, detail, .. } = finding;
+    let trims = finding.trims_history();
     let grade = match outcome {
+        _ if trims => Grade::Failed,
         PolicyOutcome::Failed => Grade::Failed,
         PolicyOutcome::Held if !finding.shared_with.is_empty() => Grade::Failed,
         PolicyOutcome::Waiting => Grade::Ok,
@@ -237,10 +240,14 @@ fn difference(finding: &PolicyFinding, may_be_shared: bool) -> Checked {
         format!(" (source: {here}, remote: {there})")
     };
     let blocks = matches!(outcome, PolicyOutcome::Held | PolicyOutcome::Unsupported);
-    let effect = if blocks { BLOCKS } else { "" };
+    let (aspect, effect) = match (trims, blocks) {
+        (true, _) => (HISTORY, TRIMS),
+        (false, true) => ("policies", BLOCKS),
+        (false, false) => ("policies", ""),
+    };
     Checked::new(
         Some(resource),
-        "policies",
+        aspect,
         (grade, format!("{}{values}: {detail}{effect}", setting.escape_debug())),
     )
 }

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::hazards::{exceeds_retention, limit, retention_field};
 use super::plan::Claim;
 use super::table::{RETENTION, digest};
-use super::{Policies, Settings};
+use super::{Policies, PolicyFinding, PolicyOutcome, Settings};
 use crate::partition::root;
 use crate::pulsar::PulsarError;
 use crate::pulsar::client::admin::{offered, topic_path};
@@ -40,6 +40,23 @@ impl Policies {
             }
         }
         Ok(json!({}))
+    }
+}
+
+impl PolicyFinding {
+    /// Whether the remote keeps a retention that is, or may be, lower than the source's.
+    #[doc(hidden)]
+    pub fn trims_history(&self) -> bool {
+        let [source, remote] = [&self.source, &self.remote]
+            .map(|value| value.as_ref().and_then(limits).unwrap_or([0; 2]));
+        self.setting == RETENTION
+            && match self.outcome {
+                PolicyOutcome::Unsupported => true,
+                PolicyOutcome::Kept => {
+                    source.iter().zip(remote).any(|(ours, theirs)| theirs < *ours)
+                }
+                _ => false,
+            }
     }
 }
 
