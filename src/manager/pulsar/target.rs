@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures::future::BoxFuture;
-use georepl_replicator::pulsar::__private::{check_limits, check_listed_name};
+use georepl_replicator::pulsar::__private::{
+    check_limits, check_listed_name, check_schema_definitions,
+};
 use georepl_replicator::pulsar::source::Checked;
 use georepl_replicator::pulsar::{
     Grade, Needs, PulsarError, PulsarRemote, PulsarSource, Remedy, partition_of,
@@ -145,6 +147,7 @@ impl PulsarTarget {
         findings.push(client.check_inactivity(there).await);
         findings.push(Box::pin(client.check_subscriptions(there, (source, topic))).await);
         findings.extend(client.check_delivery_delay(there).await);
+        findings.extend(self.check_schemas(there).await);
         for finding in &mut findings {
             finding.topic = Some(topic.into());
         }
@@ -217,6 +220,7 @@ impl PulsarTarget {
                     findings
                         .push(self.client.check_compatibility(topic, (source, at_source)).await);
                 }
+                findings.extend(self.check_schemas(topic).await);
                 if self.client.lacks_first_schema(topic).await == Ok(true) {
                     let detail = "the remote has a newer schema version and lacks the first one, which \
                                   becomes its latest if a message uses it; delete the schema there before the copy";
@@ -244,6 +248,14 @@ impl PulsarTarget {
             }
             (findings, refusals)
         })
+    }
+
+    /// The partitions share their schemas, so only the first one is checked.
+    async fn check_schemas(&self, topic: &str) -> Option<Checked> {
+        match partition_of(topic) {
+            Some((_, 1..)) => None,
+            _ => check_schema_definitions(&self.client, topic).await,
+        }
     }
 
     /// Fails as the start of a replication would, and returns a warning if that cannot be known.

@@ -303,7 +303,10 @@ async fn register(
     }
 }
 
-async fn source_version(config: &PulsarConfig, topic: &str) -> Result<Option<u64>, PulsarError> {
+pub(crate) async fn source_version(
+    config: &PulsarConfig,
+    topic: &str,
+) -> Result<Option<u64>, PulsarError> {
     let Some(source) = &config.schemas else { return Ok(None) };
     let found =
         callback::run("SchemaSource::latest_version", || source.latest_version(topic)).await;

@@ -4,6 +4,7 @@ mod creation;
 mod defaults;
 mod judge;
 pub(crate) mod remote;
+pub(crate) mod schemas;
 pub(crate) mod session;
 mod source;
 

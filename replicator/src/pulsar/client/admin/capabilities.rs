@@ -169,6 +169,12 @@ impl Admin<'_> {
         Ok(!self.release().await?.is_before([5, 0, 0]))
     }
 
+    /// Whether the release is known to refuse the JSON Schema format and invalid Avro namespaces, as it ships.
+    pub(crate) async fn parses_schemas_strictly(self) -> Result<bool, AdminError> {
+        let release = self.release().await?;
+        Ok(!release.0.is_empty() && !release.is_before([5, 0, 0]))
+    }
+
     /// Fails for a release that cannot store an anchor's record.
     pub(crate) async fn require_source(self) -> Result<(), AdminError> {
         if self.release().await?.is_before([2, 10, 1]) {
