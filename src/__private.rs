@@ -158,3 +158,6 @@ pub use crate::admin::policies::{find_namesakes, merge_shared};
 pub use crate::manager::pulsar::check_with_refusals;
 #[cfg(feature = "pulsar")]
 pub use crate::manager::pulsar::split_applications;
+
+#[cfg(feature = "pulsar")]
+pub use crate::manager::pulsar::take_over::{admit_take_over, check_take_over};

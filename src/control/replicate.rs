@@ -10,7 +10,8 @@ use std::time::{Duration, SystemTime};
 
 use futures::{StreamExt, stream};
 use georepl::__private::{
-    Finding, Remedy, counted, follow_selection, group, review_selection, scope, selecting,
+    Finding, Remedy, admit_take_over, counted, follow_selection, group, review_selection, scope,
+    selecting,
 };
 use georepl::admin::{Admin, PolicyFinding, PolicyOutcome};
 use georepl::manager::{Manager, Options, Pattern, Progress, Remote};
@@ -53,6 +54,11 @@ pub(super) async fn run(
             owner.admin.create_missing_topics().await?;
         }
         let mut selection = select(&owner.admin, &mut request, outbox).await?;
+        if let (Some(source), InitialPosition::Replicator, [_, ..]) =
+            (manager.pulsar_source(), request.settings.start, &request.settings.subscriptions[..])
+        {
+            admit_take_over(source, &request.topics).await?;
+        }
         // A restore may go to other names than the last one.
         if !request.settings.restore {
             let mut stated = Stated { map: request.settings.map.clone(), carry: None };

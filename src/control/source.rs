@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use georepl::__private::{
-    Carry, Finding, add_warnings, check_with_refusals, find_namesakes, merge_shared,
-    review_selection, root, split_applications, with_carry,
+    Carry, Finding, add_warnings, check_take_over, check_with_refusals, find_namesakes,
+    merge_shared, review_selection, root, split_applications, with_carry,
 };
 use georepl::Error;
 use georepl::admin::{Admin, PolicyFinding, PolicyOutcome, Status};
@@ -111,6 +111,12 @@ pub(super) async fn check(
     for topic in &topics {
         findings.extend(source.check(topic).await);
         findings.extend(source.check_anchor(topic, to.and_then(Pulsar::name)).await);
+        if let Some(remote) = to.and_then(Pulsar::name)
+            && carry.policies
+            && names.apply(topic) == *topic
+        {
+            findings.extend(check_take_over(source, topic, remote).await);
+        }
     }
     let mut refusals = BTreeMap::new();
     if let Some(to) = to {

@@ -251,3 +251,19 @@ impl Reading {
         policies.using(self)
     }
 }
+
+/// Whether the replicator of the topic's broker stores the source position with each copy.
+pub async fn names_positions(source: &PulsarSource, topic: &str) -> Result<bool, PulsarError> {
+    Ok(source.connection(topic).await?.knows_positions)
+}
+
+/// Whether Pulsar's replicator has a cursor for the remote, and georepl has none.
+pub async fn awaits_take_over(
+    source: &PulsarSource,
+    topic: &str,
+    remote: &str,
+) -> Result<bool, PulsarError> {
+    let cursors = source.admin().internal_stats(topic).await?.cursors;
+    Ok(cursors.contains_key(&source.replicator_cursor(remote))
+        && !cursors.contains_key(&source.anchor_name(remote)))
+}

@@ -11,6 +11,7 @@ mod policies;
 mod remote;
 mod retry_topics;
 mod selection;
+pub(crate) mod take_over;
 mod target;
 mod transfer;
 

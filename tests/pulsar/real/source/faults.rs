@@ -194,10 +194,11 @@ fn pulsar_3_0_is_a_source() {
     route.produce(&topic, 0..6);
     route.arrive(&topic, 0..6);
     let copy = format!("{topic} --subscriptions");
-    let following =
-        route.shell.spawn(&route.line("replicate", &format!("{copy} --start replicator --follow")));
-    clusters.java_until(format!("admin east stats {topic}"), |it| {
-        it["subscriptions"]["app"].is_object()
+    let following = route
+        .shell
+        .spawn(&route.line("replicate", &format!("{topic} --start replicator --follow")));
+    clusters.java_until(format!("admin west stats {topic}"), |stats| {
+        stats["subscriptions"]["georepl.east"]["subscriptionProperties"]["georepl"].is_string()
     });
     route.post("west", &format!("namespaces/{}/replication", route.namespace), r#"["west"]"#);
     route.produce(&topic, 6..7);

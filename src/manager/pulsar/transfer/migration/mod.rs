@@ -35,8 +35,9 @@ use super::parts::repeats::warn_unsearched;
 use super::parts::schemas::Schemas;
 use super::parts::target;
 use crate::error::Error;
-use crate::manager::Retries;
 use crate::manager::job::Job;
+use crate::manager::pulsar::take_over::admit_take_over;
+use crate::manager::{Retries, Start};
 use crate::source::pulsar::{Anchor, Notes};
 
 const SECOND_MIGRATION: &str = "it continues after an earlier migration's copies; the remote does \
@@ -54,6 +55,11 @@ pub(super) struct Migration<'a> {
 impl PulsarTransfer for Migration<'_> {
     async fn admit(&self) -> Result<(), Error> {
         let (name, remote) = (self.source.name(), self.job.remote.name());
+        if self.job.options.start == Start::Replicator
+            && !self.job.remote.carry.subscriptions.is_empty()
+        {
+            admit_take_over(self.source, &[self.job.topic().into()]).await?;
+        }
         // The anchor reports a source that fails. During the remote's outage it has to retain the messages.
         let Ok(Some(round_trip)) = self.pair(&self.job.remote_topic()).round_trip().await else {
             return Ok(());
