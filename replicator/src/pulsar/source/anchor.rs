@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use georepl_cursor::{Place, Progress};
 use georepl_storage::Mailbox;
+use hyper::StatusCode;
 
 use super::PulsarSource;
 use super::error::CursorError;
@@ -77,6 +78,7 @@ impl Anchor {
         let (connection, mut erased) = (source.connection(topic).await?, None);
         let from_earliest = source.has_ledger(topic).await?;
         let mut subscribe = Subscribe { from_earliest, ..Subscribe::durable(topic, &name) };
+        let mut has_created = false;
         for _ in 0..EVICTIONS_MAX {
             let subscribed = match subscribe.send(&connection, mailbox.clone()).await {
                 Err(error) if error.is(ServerError::SubscriptionNotFound) => {
@@ -108,7 +110,7 @@ impl Anchor {
                 }
                 Err(CursorError::Standby(_)) => break,
                 Err(CursorError::NotFound(_)) => {
-                    if subscribe.creates_topic || !source.is_partition(topic).await? {
+                    if has_created || !source.is_partition(topic).await? {
                         return Err(source.no_such_topic(topic));
                     }
                     // A broker deletes a topic's partitions first, and would leave this one behind.
@@ -117,7 +119,10 @@ impl Anchor {
                             "{topic} was deleted; waiting until its topic is gone, or a client uses it"
                         )));
                     }
-                    subscribe.creates_topic = true;
+                    if std::mem::replace(&mut subscribe.creates_topic, true) {
+                        source.create_partition(topic).await?;
+                        has_created = true;
+                    }
                 }
                 Err(error) => return Err(error),
             }
@@ -348,6 +353,19 @@ impl PulsarSource {
         };
         self.with_ledger.lock().extend(has_ledger.then(|| topic.to_owned()));
         Ok(has_ledger)
+    }
+
+    /// For a namespace that creates no topics automatically. Pulsar deletes inactive partitions, and keeps their topic.
+    async fn create_partition(&self, partition: &str) -> Result<(), CursorError> {
+        match self.admin().create(partition, 0).await {
+            Err(error) if error.is_denial() => Err(CursorError::Refused(format!(
+                "{partition} does not exist, and the role may not create it; run pulsar-admin topics \
+                 create-missed-partitions, or leave the topic out"
+            ))),
+            // Another process has created it.
+            Err(error) if error.has_status(StatusCode::CONFLICT) => Ok(()),
+            created => Ok(created?),
+        }
     }
 
     async fn is_owned(&self, topic: &str, anchor: &str) -> Result<bool, CursorError> {
