@@ -283,9 +283,11 @@ fn second_migration_continues_after_the_first_ones_copies() {
     route.cutover("", 0);
     route.both_deliver(&topic, "app", &[5, 6, 7]);
 
-    // An anchor that has sent more since then is missed.
+    // An anchor that has sent more since then is missed, once the source has trimmed what that has sent.
     route.copy_all();
     clean_up(&route.west, "east");
+    route.admin(format!("clear {topic} app"));
+    route.trim(&topic);
     assert!(route.failure(&route.line("replicate", &topic)).contains("--gap"));
 }
 

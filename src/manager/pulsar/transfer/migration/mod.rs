@@ -89,8 +89,10 @@ impl PulsarTransfer for Migration<'_> {
         if let Copies::Unknown(cause) = copies {
             warn_unsearched(self.job, cause);
         }
-        if copies == Copies::BeforeMoveBack {
+        if matches!(copies, Copies::BeforeMoveBack | Copies::Continuable) {
             Notes::update(cursor, |notes| notes.must_resume = true).await?;
+        }
+        if copies == Copies::BeforeMoveBack {
             self.job.replication.add_notice(SECOND_MIGRATION);
         }
         if anchor.has_sent() {

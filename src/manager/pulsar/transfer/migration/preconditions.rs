@@ -39,6 +39,8 @@ pub(super) enum Copies {
     Direct,
     /// It has sent them in a migration that has ended with a cut-over and a move back.
     BeforeMoveBack,
+    /// It has sent them through an anchor that is gone, and the new one has every later entry.
+    Continuable,
     /// All came through a backup or another cluster.
     Relayed,
 }
@@ -97,8 +99,9 @@ impl Pair<'_> {
             Found::Overlap { refusal, .. } => Err(refusal),
             Found::Clear(Copies::Direct) if stored.is_none() && !state.has_replicator => {
                 Err(Error::other(
-                    "the remote has copies, but the source has no anchor for it, so replicate reports a gap; \
-                     accept that gap to continue after the copies, or migrate it to a new topic with --map",
+                    "the remote has copies, but the source has no anchor for it, and may have trimmed later messages; to \
+                     continue after the copies, run georepl replicate with the same clusters and topics, and accept the gap \
+                     that it reports; or migrate it to a new topic with --map",
                 ))
             }
             Found::Clear(Copies::Unknown(cause)) => Ok(Some(describe_unsearched(cause).into())),
@@ -137,6 +140,14 @@ impl Pair<'_> {
             {
                 copies = Copies::BeforeMoveBack;
             }
+            // Pulsar trims from the start, so a topic that has this original has lost nothing after it.
+            if anchor.is_new
+                && copies == Copies::Direct
+                && let Some(last) = last.filter(|last| anchor.place <= Place::after(last.position))
+                && last.read(source, topic).await?.is_some()
+            {
+                copies = Copies::Continuable;
+            }
         }
         // A cluster that was itself restored has a copy there, which it does not send.
         let is_original = |it: Frame| it.facts().is_ok_and(|it| it.replicated_from().is_none());
@@ -150,7 +161,7 @@ impl Pair<'_> {
             _ if !anchor.has_backlog => false,
             Copies::Relayed => true,
             _ if anchor.notes.has_restored() => true,
-            Copies::Direct | Copies::BeforeMoveBack => {
+            Copies::Direct | Copies::BeforeMoveBack | Copies::Continuable => {
                 self.has_restored(anchor).await? || self.ends_with_restore().await
             }
             // They may name the lost cluster whose backup this one has.
