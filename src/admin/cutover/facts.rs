@@ -159,6 +159,8 @@ pub(super) struct Anchor {
     pub(super) gap: Option<Finding>,
     /// It has left out entries that came from other clusters.
     pub(super) has_filtered: bool,
+    /// The third clusters that have replicated into the source.
+    pub(super) senders: Vec<String>,
     /// A replication that outlasts the cut-over is connected, and reports no obstacle.
     pub(super) is_running: bool,
 }

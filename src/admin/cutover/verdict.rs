@@ -322,6 +322,17 @@ impl Judge<'_> {
                 false => self.warn(detail),
             }
         }
+        for cluster in &anchor.senders {
+            let is_listed =
+                self.facts.survey().clients.inbound.iter().any(|(listed, _)| listed == cluster);
+            if !is_listed && self.request.scope == Scope::All {
+                self.warn(format!(
+                    "{cluster} has replicated into it, and may still do so; point that at {}, because no \
+                     consumer reads what arrives after the switch",
+                    self.request.remote
+                ));
+            }
+        }
         if let Some(gap) = &anchor.gap {
             self.block_for(Reason::Gap, gap);
         }

@@ -9,7 +9,7 @@ use georepl_replicator::pulsar::__private::{Activity, Checkpoint};
 use georepl_replicator::pulsar::PulsarCursor;
 use georepl_replicator::pulsar::failover::{FirstSync, Synced, TopicStart};
 use georepl_replicator::pulsar::source::{
-    CursorError, Omissions, READ_PATH, RESTORED, STALLED, stall_note,
+    CursorError, Omissions, READ_PATH, RESTORED, SENDERS, STALLED, stall_note,
 };
 use georepl_storage::LedgerId;
 use serde::Serialize;
@@ -62,6 +62,8 @@ pub(crate) struct Notes {
     pub(super) read_path: Option<String>,
     /// The source's name in the copies.
     sender: Option<String>,
+    /// The other clusters, apart from the remote, whose messages the replication has met.
+    pub(crate) senders: Vec<String>,
     /// The topic when its subscriptions were first read.
     pub(crate) topic_start: Option<TopicStart>,
     pub(crate) first_sync: Option<FirstSync>,
@@ -108,6 +110,7 @@ impl Notes {
             ("shard", &mut self.shard),
             (READ_PATH, &mut self.read_path),
             ("sender", &mut self.sender),
+            (SENDERS, &mut self.senders),
             ("first", &mut self.topic_start),
             ("first-sync", &mut self.first_sync),
             ("copies", &mut self.copies),
@@ -160,6 +163,7 @@ impl Notes {
             shard,
             read_path,
             sender,
+            senders,
             topic_start,
             first_sync,
             copies,
@@ -172,6 +176,7 @@ impl Notes {
             shard,
             read_path,
             sender,
+            senders,
             topic_start,
             first_sync,
             copies,

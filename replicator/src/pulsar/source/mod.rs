@@ -27,6 +27,7 @@ mod rest;
 
 mod cursor;
 mod inspect;
+mod senders;
 mod session;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -58,6 +59,8 @@ pub use self::machine::Inspection;
 pub(super) use self::record::PROPERTY as RECORD_PROPERTY;
 use self::record::Stamp;
 pub(super) use self::rest::{not_loaded, not_shown, subscription};
+#[doc(hidden)]
+pub use self::senders::SENDERS;
 #[doc(hidden)]
 pub use self::session::Omissions;
 use super::client::admin::{Admin, InternalStats};

@@ -22,6 +22,7 @@ use super::pace::{Pace, Review};
 use super::prefetch::Prefetch;
 use super::queue::Queue;
 use super::record::{Record, Stamp, new_epoch};
+use super::senders;
 use crate::filter::Scope;
 use crate::message::{Frame, unix_time_ms};
 use crate::metrics::Contact;
@@ -475,7 +476,13 @@ impl Session {
             if !entries.is_empty() || step == Some(Step::Reopen) {
                 self.require_unfiltered_history().await?;
             }
-            self.check_forwardable(&entries)?;
+            let senders = senders::of(&entries);
+            if !senders.is_empty() {
+                self.check_forwardable(&entries)?;
+                if senders::note(&mut self.record.notes, senders, &self.anchor.remote) {
+                    self.write().await?;
+                }
+            }
             if let Some(restored) = self.first_restored(&entries) {
                 self.record.notes.insert(super::RESTORED.into(), restored.to_string());
                 self.write().await?;

@@ -234,12 +234,16 @@ impl Partition<'_, '_> {
             }
         };
         self.anchor = anchor;
-        let anchor = self.anchor.as_ref().map(|anchor| Anchor {
-            place: anchor.place,
-            backlog: anchor.backlog,
-            gap: anchor.gap.map(|gap| *describe_gap(gap).finding),
-            has_filtered: Notes::parse(&anchor.notes).has_filtered,
-            is_running: run.is_running(facts, anchor),
+        let anchor = self.anchor.as_ref().map(|anchor| {
+            let Notes { has_filtered, senders, .. } = Notes::parse(&anchor.notes);
+            Anchor {
+                place: anchor.place,
+                backlog: anchor.backlog,
+                gap: anchor.gap.map(|gap| *describe_gap(gap).finding),
+                has_filtered,
+                senders,
+                is_running: run.is_running(facts, anchor),
+            }
         });
         self.adopt_flags();
         Ok(Replication { anchor, failure, lost_copies: self.lost_copies().await? })

@@ -314,6 +314,7 @@ impl Model<'_> {
                     backlog,
                     gap: None,
                     has_filtered: false,
+                    senders: Vec::new(),
                     is_running: true,
                 };
                 facts.replication =

@@ -24,8 +24,14 @@ fn healthy() -> Facts {
         backlogs: Some([("app".into(), 4)].into()),
     };
     let source = Survey { state: state.clone(), ..Survey::default() };
-    let anchor =
-        Anchor { place: place(9), backlog: 0, gap: None, has_filtered: false, is_running: false };
+    let anchor = Anchor {
+        place: place(9),
+        backlog: 0,
+        gap: None,
+        has_filtered: false,
+        senders: Vec::new(),
+        is_running: false,
+    };
     let cost = json!({"subscription": "app", "would_lose": 0, "would_repeat": 0, "would_skip": 0});
     let costs = vec![(4, serde_json::from_value(cost).unwrap())];
     let mut facts = Facts::default();
@@ -182,6 +188,7 @@ fn each_fact_has_its_blocker_or_warning() {
         (|it| (it.cursor().place, it.cursor().backlog) = (place(8), 1), "not-copied"),
         (|it| it.cursor().gap = Some(Finding::new("test", "gap")), "gap"),
         (|it| it.cursor().has_filtered = true, "warning"),
+        (|case| case.cursor().senders = vec!["lisbon".into()], "warning"),
         (|it| it.run().lost_copies = Some("deleted".into()), "differs"),
         (|it| it.handover().is_compacted = true, "warning"),
         (|it| it.cost().would_lose = 1, "would-lose"),
