@@ -19,7 +19,7 @@ pub use crate::source::Carry;
 
 /// For the commands that are suggested without a report's selection.
 pub fn scope(manager: &Manager) -> Scope {
-    Scope { source: manager.address().as_deref().map(Into::into), selection: None }
+    Scope { source: manager.address().as_deref().map(Into::into), ..Scope::default() }
 }
 
 pub fn unowned(manager: &Manager) -> Option<String> {

@@ -17,6 +17,8 @@ mod pulsar;
 mod quarantine;
 #[allow(missing_docs, reason = "only `__private` exports it")]
 pub(crate) mod recall;
+#[cfg(feature = "pulsar")]
+mod recopy;
 mod remotes;
 mod requests;
 mod resend;

@@ -23,12 +23,14 @@ const QUESTIONS_MAX: usize = 3;
 
 impl Admin {
     /// Asks the remote what it has of these topics, or of all if none is given, and seeks each to the
-    /// first entry that the remote has lost. The report has those entries as its `backlog`. The source
-    /// must be a region or a broker's logs.
+    /// first entry that the remote has lost. The report has those entries as its `backlog`.
     ///
     /// It asks the [`Remote`] that the manager has last replicated to under this name, so keep that value.
     /// A topic that it cannot ask about is among the report's `failed`. Without such a remote, it still
     /// resends the losses that the cursors have stored.
+    ///
+    /// For a Pulsar source, it deletes the remote's topics and seeks all their partitions to the start. A topic is
+    /// among the `failed` instead if it has anything that the source lacks, or if an application has used it.
     ///
     /// # Errors
     /// [`ErrorKind::Unconfirmed`] if there is anything to resend, or as for [`pause_remote`](Self::pause_remote).
@@ -38,8 +40,9 @@ impl Admin {
         topics: &[String],
         mode: Mode,
     ) -> Result<RemoteChange, Error> {
+        #[cfg(feature = "pulsar")]
         if self.source().is_pulsar() {
-            self.try_region()?;
+            return Box::pin(self.recopy(remote, topics, mode)).await;
         }
         let (mut report, _) = self.plan_change(remote, topics).await?;
         let topics = std::mem::take(&mut report.changed);

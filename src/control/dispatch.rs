@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use georepl::__private::{counted, remove_drained};
+use georepl::__private::{counted, remove_drained, with_remote};
 use georepl::admin::{Admin, BookieState, Quorums};
 use georepl::manager::SubscriptionStore;
 use georepl::replicator::Source;
@@ -236,6 +236,18 @@ async fn execute(
                 false => admin.remove_remote(&remote, &topics, run.mode(consent)).boxed(),
             };
             report(with_progress(outbox, progress.subscribe(), Value::clone, remove).await?)
+        }
+        Command::Resend { remote, to: Some(Remote::Pulsar(to)), topics, run, consent }
+            if admin.manager().has_pulsar_source() =>
+        {
+            let to = pulsar::require_name(&to, &remote)?;
+            let (stated, address) =
+                (Stated { map: <_>::default(), carry: None }, Remote::Pulsar(to.clone()));
+            let names =
+                stated.completed(admin, &address, &topics, inbox, outbox).await?.map.parse()?;
+            let admin = with_remote(admin, pulsar::named(admin, &to, &remote, &names, false)?);
+            let resend = admin.resend(&remote, &topics, run.mode(consent)).boxed();
+            cancellable(inbox, outbox, &progress, resend).await?
         }
         Command::Resend { remote, to, topics, run, consent } => {
             let (remote, topics, mode) = (&remote, &topics, run.mode(consent));

@@ -54,6 +54,14 @@ pub(super) fn named(
     Ok(target(admin, &to.with_name(name), names, create_topics.then(Vec::new))?.named(name))
 }
 
+/// The address with the remote's name. Fails if it has another one.
+pub(super) fn require_name(to: &Pulsar, name: &str) -> Result<Pulsar, Error> {
+    match to.name().filter(|other| *other != name) {
+        Some(other) => Err(Error::invalid(format!("--to names the cluster {other}, not {name}"))),
+        None => Ok(to.with_name(name)),
+    }
+}
+
 pub(super) fn target(
     admin: &Admin,
     to: &Pulsar,

@@ -42,6 +42,7 @@ pub(super) fn admit(admin: &Admin, command: &Command) -> Result<(), Error> {
         | Command::Remotes
         | Command::RemoveRemote { .. }
         | Command::Pause { .. }
+        | Command::Resend { .. }
         | Command::Topics => Ok(()),
         _ => admin.require_region(),
     }

@@ -98,7 +98,7 @@ impl Finding {
 
     /// The detail and the remedies as one line, for the released fields that are text.
     pub fn text(&self, source: Option<&str>) -> String {
-        let scope = Scope { source: source.map(Into::into), selection: None };
+        let scope = Scope { source: source.map(Into::into), ..Scope::default() };
         let steps = remedy::render(&[self], &scope, usize::MAX);
         steps.iter().fold(self.detail.clone(), |text, step| format!("{text}; {step}"))
     }

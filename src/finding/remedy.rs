@@ -10,6 +10,8 @@ use super::{Finding, counted};
 
 /// A command names so many topics, even if the report's own selection would be shorter.
 const NAMED_MAX: usize = 3;
+/// Each partition takes a command of its own.
+const REFILLED_MAX: usize = 4;
 
 /// A command for a finding's topic and remote. The variants are in the order in which an operator runs
 /// them, except that `Clear` and `Remove` are alternatives.
@@ -19,6 +21,10 @@ pub enum Remedy {
     Why,
     ListQuarantine,
     Resend,
+    /// A seek to the start of a Pulsar source's partition, of which the remote has no copy left.
+    Refill,
+    /// `resend` for a Pulsar source.
+    Recopy,
     Seek {
         to: String,
     },
@@ -45,6 +51,8 @@ pub enum Remedy {
 pub struct Scope {
     /// The source's address. It refers to its secrets, and contains none.
     pub source: Option<String>,
+    /// The remote's address, in the same way. Without it, a command takes that from a shell variable.
+    pub remote: Option<String>,
     /// Without it, a command names each topic and partition.
     pub selection: Option<Selection>,
 }
@@ -74,8 +82,10 @@ pub(super) fn render(findings: &[&Finding], scope: &Scope, limit: usize) -> Vec<
     let target = Target { scope, remote, topics, limit: limit.max(NAMED_MAX) };
     let step = |remedy: &Remedy| {
         let purpose = target.purpose(remedy);
-        match target.commands(remedy) {
+        Some(match target.commands(remedy) {
             Some(commands) => Step { purpose, commands },
+            // `Recopy` follows it, and takes all partitions at once.
+            None if *remedy == Remedy::Refill => return None,
             None if *remedy == Remedy::Why => Step { purpose, commands: vec![target.why(&[])] },
             None => Step {
                 purpose: format!(
@@ -84,9 +94,9 @@ pub(super) fn render(findings: &[&Finding], scope: &Scope, limit: usize) -> Vec<
                 ),
                 commands: vec![target.why(&["--verbose"])],
             },
-        }
+        })
     };
-    remedies.iter().map(step).collect()
+    remedies.iter().filter_map(step).collect()
 }
 
 struct Target<'a> {
@@ -105,6 +115,10 @@ impl Target<'_> {
             Remedy::Resend => {
                 "to send the lost entries again, unless the last run had a wrong address".into()
             }
+            Remedy::Refill => {
+                format!("only if applications use the topic in {remote}, to refill it there")
+            }
+            Remedy::Recopy => format!("to copy it again from the start{}", self.address_hint()),
             Remedy::Seek { to } if to == "earliest" => {
                 "to send all entries again, unless the last run had a wrong address".into()
             }
@@ -115,10 +129,9 @@ impl Target<'_> {
             Remedy::Replicate { to: None, .. } => {
                 format!("to replicate to the address in ${}", self.variable())
             }
-            Remedy::Undo { .. } => format!(
-                "only if the applications stay at the source, with {remote}'s address in ${}",
-                self.variable()
-            ),
+            Remedy::Undo { .. } => {
+                format!("only if the applications stay at the source{}", self.address_hint())
+            }
             Remedy::Clear => "only if you want to skip the backlog".into(),
             Remedy::Remove => {
                 format!(
@@ -146,6 +159,14 @@ impl Target<'_> {
             Remedy::Why => for_all(&["why"], &[]),
             Remedy::ListQuarantine => for_each(&["quarantine", "list"], &[]),
             Remedy::Resend => for_all(&["resend", "--remote", remote], &["--yes"]),
+            Remedy::Refill if self.topics.len() > REFILLED_MAX => None,
+            Remedy::Refill => for_each(&["seek"], &["--to", "earliest", "--yes"]),
+            Remedy::Recopy => {
+                let mut topics = self.selector(Some(remote))?;
+                topics.extend(topics.is_empty().then(|| "--match=*".into()));
+                let command = self.on_source(&["resend", "--remote", remote], &topics, &["--yes"]);
+                Some(vec![format!("{command} --to {}", self.address(None))])
+            }
             Remedy::Seek { to } => for_each(&["seek"], &["--to", to, "--yes"]),
             Remedy::AcceptGap => for_each(&["skip"], &["--gap", "--yes"]),
             Remedy::Resume => for_all(&["resume", "--remote", remote], &[]),
@@ -191,8 +212,7 @@ impl Target<'_> {
             topics.push(all.into());
         }
         let from = self.scope.source.as_ref().map(|it| format!(" --from {}", quote(it)));
-        // The shell refuses the command while the variable is not set.
-        let to = to.map_or_else(|| format!("\"${{{}:?}}\"", self.variable()), quote);
+        let to = self.address(to);
         let rest = Vec::from_iter(topics.iter().chain(options).map(|it| quote(it))).join(" ");
         Some(format!("georepl {verb}{} --to {to} {rest}", from.unwrap_or_default()))
     }
@@ -210,6 +230,19 @@ impl Target<'_> {
         words.extend(options);
         words.extend(self.scope.source.iter().flat_map(|it| ["--region", it]));
         Vec::from_iter(words.into_iter().map(quote)).join(" ")
+    }
+
+    /// The remote's address as one word. The shell refuses a command while the variable is not set.
+    fn address(&self, known: Option<&str>) -> String {
+        let known = known.or(self.scope.remote.as_deref());
+        known.map_or_else(|| format!("\"${{{}:?}}\"", self.variable()), quote)
+    }
+
+    fn address_hint(&self) -> String {
+        match self.scope.remote {
+            Some(_) => String::new(),
+            None => format!(", with {}'s address in ${}", self.remote, self.variable()),
+        }
     }
 
     /// The shell variable in which the manual keeps a cluster's address, such as `EAST`.

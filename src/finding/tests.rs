@@ -10,7 +10,7 @@ fn all(topics: &str) -> Selection {
 }
 
 fn command(findings: &[Finding], selection: Selection, limit: usize) -> String {
-    let scope = Scope { source: None, selection: Some(selection) };
+    let scope = Scope { selection: Some(selection), ..Scope::default() };
     group(findings)[0].steps(&scope, limit)[0].commands.join("\n")
 }
 

@@ -354,7 +354,7 @@ pub(crate) fn paused() -> Finding {
     Reason::Paused.finding("an operator paused the replication").remedy(Remedy::Resume)
 }
 
-pub(super) fn mapped_elsewhere(earlier: &str, remote_topic: &str) -> Finding {
+pub(crate) fn mapped_elsewhere(earlier: &str, remote_topic: &str) -> Finding {
     let detail = format!(
         "earlier runs have sent this topic to {earlier}, and this one would continue in \
          {remote_topic}; use the same mapping, or start over with georepl seek, which sends all again"

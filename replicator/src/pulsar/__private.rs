@@ -16,6 +16,7 @@ pub use super::failover::custody::Stage;
 use super::failover::machine::{Ledgers, Machine as SyncMachine};
 pub use super::failover::moves::Doubt;
 pub use super::failover::records::Records;
+pub use super::failover::replacement::{Contents, Replacement, delete_topic};
 pub use super::failover::standby::Standby;
 pub use super::failover::sync::{
     CutoverSync, Journal, Purpose, Round, advance_with, checkpoint_of, follow_replicator,
@@ -225,6 +226,11 @@ impl Reading {
         progress: &Progress,
     ) -> Result<(), PulsarError> {
         remote.require_copies_in(topic, source, source_topic, progress, Some(self)).await
+    }
+
+    /// The entries in the ledgers of a remote's topic.
+    pub async fn entries(&self, remote: &PulsarRemote, topic: &str) -> Result<u64, PulsarError> {
+        Ok(remote.cluster.admin().using(self).internal_stats(topic).await?.entries())
     }
 
     /// As [`PulsarRemote::threats`]. It always renews the stats.

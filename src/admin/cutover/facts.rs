@@ -63,6 +63,7 @@ pub(super) struct RemoteSurvey {
     pub(super) topic: RemoteTopic,
     /// It has trimmed the entries before this place.
     pub(super) start: Option<Place>,
+    pub(super) is_empty: bool,
     /// The source has got its messages up to this place.
     pub(super) sent_back: Option<Place>,
     /// The subscriptions that an earlier GO has moved, and that this run leaves alone.

@@ -288,7 +288,7 @@ impl BlockerReason {
                 "find the cause with georepl verify and remove it, or accept this if the difference is intended"
             }
             Self::Trimmed => {
-                "accept this if nothing reads the history; otherwise raise the remote's retention, and migrate it to a new topic"
+                "accept this if nothing reads the history; otherwise raise the remote's retention, and copy the topic again"
             }
             Self::Policies => {
                 "remove the cause and run cutover again, or leave it to a later stage with --accept policies"
@@ -316,6 +316,12 @@ impl Blocker {
 
     pub(super) fn variant(self, variant: &str) -> Self {
         Self { variant: Some(variant.into()), ..self }
+    }
+
+    /// For a copy that cannot be completed where it is.
+    pub(super) fn spoiled(mut self) -> Self {
+        self.remedies.push(Remedy::Recopy);
+        self
     }
 
     pub(super) fn subscription(self, name: &str) -> Self {

@@ -10,7 +10,7 @@ use super::mode::{Mode, Phase, Request, Scope, selects};
 use super::report::{Blocker, BlockerReason as Reason, PartitionEvidence, SubscriptionEvidence};
 use super::step::Step;
 use crate::error::ErrorKind;
-use crate::finding::{Finding, counted};
+use crate::finding::{Finding, Remedy, counted};
 use crate::manager::pulsar::{Handover, Shortfall};
 use crate::source::pulsar::OPEN_GAP;
 
@@ -318,7 +318,7 @@ impl Judge<'_> {
             let detail = "the entries that came from other clusters were not copied; only a copy \
                           that has had --forward from its start has them";
             match self.request.is_full {
-                true => self.block(Reason::Differs, detail),
+                true => self.add(self.blocker(Reason::Differs, detail).spoiled()),
                 false => self.warn(detail),
             }
         }
@@ -349,7 +349,7 @@ impl Judge<'_> {
             }
         }
         if let Some(loss) = lost_copies {
-            self.block(Reason::Differs, loss);
+            self.add(self.blocker(Reason::Differs, loss).spoiled());
         }
     }
 
@@ -438,16 +438,10 @@ impl Judge<'_> {
                         .done()
                         .is_some_and(|it| it.undelivered.contains(name)) =>
                 {
-                    self.add(
-                        self.blocker(Reason::WouldLose, problem)
-                            .subscription(name)
-                            .variant("undelivered"),
-                    )
+                    self.add(self.undelivered(name, problem).variant("undelivered"))
                 }
                 Some(problem) => self.block_subscription(name, Reason::WouldLose, problem),
-                None => self.add(
-                    self.blocker(Reason::WouldLose, lost).subscription(name).variant("missing"),
-                ),
+                None => self.add(self.undelivered(name, &lost).variant("missing")),
             },
             // A real run creates the topic.
             Some(Shortfall::Unchecked(_))
@@ -468,15 +462,27 @@ impl Judge<'_> {
             if self.request.mode == Mode::DryRun {
                 detail += "; a run without --dry-run carries most acknowledgements";
             }
-            self.add(
-                self.blocker(Reason::WouldRepeat, detail).subscription(name).variant("entries"),
-            );
+            let blocker =
+                self.blocker(Reason::WouldRepeat, detail).subscription(name).variant("entries");
+            // A live pass counts only the copies that name no original.
+            self.add(if self.facts.is_live() { blocker.spoiled() } else { blocker });
         }
         let would_repeat =
             would_repeat + settled.repeated_batches + settled.history + settled.strays;
         let evidence =
             SubscriptionEvidence { subscription: name.clone(), backlog, would_lose, would_repeat };
         self.verdict.evidence.subscriptions.push(evidence);
+    }
+
+    fn undelivered(&self, subscription: &str, detail: &str) -> Blocker {
+        let mut blocker = self.blocker(Reason::WouldLose, detail).subscription(subscription);
+        if !self.facts.is_copied() && !self.facts.is_live() {
+            return blocker;
+        }
+        if self.facts.remote_survey().is_empty {
+            blocker.remedies.push(Remedy::Refill);
+        }
+        blocker.spoiled()
     }
 
     /// What the remote would deliver otherwise although it has the same entries in the backlog.
@@ -567,7 +573,7 @@ impl Judge<'_> {
                  changed there",
                 counted(keys, "key")
             );
-            self.add(self.blocker(Reason::Differs, detail).variant("keys"));
+            self.add(self.blocker(Reason::Differs, detail).variant("keys").spoiled());
         }
     }
 
@@ -580,13 +586,13 @@ impl Judge<'_> {
                 let Request { source, remote, .. } = self.request;
                 let first = report.findings.first().map(|it| it.describe(source, remote));
                 let detail = format!("{faults} entries differ: {}", first.unwrap_or_default());
-                self.add(self.blocker(Reason::Differs, detail).variant("entries"));
+                self.add(self.blocker(Reason::Differs, detail).variant("entries").spoiled());
             }
             if self.request.is_full
                 && let trimmed @ 1.. = report.trimmed_at_remote
             {
                 let detail = format!("the remote no longer has {}", counted(trimmed, "entry"));
-                self.add(self.blocker(Reason::Trimmed, detail).variant("entries"));
+                self.add(self.blocker(Reason::Trimmed, detail).variant("entries").spoiled());
             }
         }
         for difference in differences {
@@ -667,7 +673,16 @@ impl Judge<'_> {
         self.add(self.blocker(reason, detail).subscription(name));
     }
 
-    fn add(&mut self, blocker: Blocker) {
+    fn add(&mut self, mut blocker: Blocker) {
+        // One new copy cures all of a partition's reasons.
+        let has_recopy = |other: &Blocker| {
+            other.remedies.contains(&Remedy::Recopy)
+                && other.reason != blocker.reason
+                && !self.request.accepts(other.reason)
+        };
+        if self.verdict.blockers.iter().any(has_recopy) {
+            blocker.remedies.retain(|remedy| *remedy != Remedy::Recopy);
+        }
         if !self.verdict.blockers.contains(&blocker) {
             self.verdict.blockers.push(blocker);
         }

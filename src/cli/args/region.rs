@@ -278,15 +278,19 @@ Examples:
     ///
     /// It asks the remote what it has, and seeks each topic to the first lost entry. A daemon then sends
     /// the entries; without one, run replicate afterwards. It exits with 1 if it cannot ask about a topic.
+    ///
+    /// From a Pulsar source, it copies the selected topics again from the start, with all their partitions. It first
+    /// deletes each at the remote, unless that has something which the source lacks, or an application has used it.
     #[command(after_help = "\
 Examples:
   georepl resend --region data/west --remote east --dry-run
-  georepl resend --region data/west --remote east --yes")]
+  georepl resend --region data/west --remote east --yes
+  georepl resend --region \"$WEST\" --remote east --to \"$EAST\" shop/eu/orders --yes")]
     Resend {
         #[command(flatten)]
         of: PauseArgs,
-        /// Where to ask the remote if no replication to it is running [default: its address in --config, or
-        /// that of the last replication]
+        /// The remote's address. A region needs it only if no replication is running [default: the address in
+        /// --config, or that of a region's last replication]
         #[arg(long, value_name = "ADDRESS", value_parser = OsStringValueParser::new().try_map(Remote::read))]
         to: Option<Remote>,
         #[command(flatten)]

@@ -13,7 +13,7 @@ use super::view::View;
 use crate::cli::args::{Confirmation, PauseArgs, RemoteCommand};
 use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
-use crate::config::Remote;
+use crate::config::{Location, Remote};
 use crate::control::Failure;
 use crate::control::protocol::Command;
 
@@ -55,7 +55,23 @@ pub(super) async fn resend(
     let to = to.map(Remote::absolute);
     let command =
         Command::Resend { remote, to, topics, run: confirm.run(), consent: confirm.consent() };
-    print_response(&at.region, command.matching(matching.globs()), &output, interrupt, resent).await
+    let write = if matches!(at.region, Location::Pulsar(_)) { recopied } else { resent };
+    print_response(&at.region, command.matching(matching.globs()), &output, interrupt, write).await
+}
+
+fn recopied(out: &mut dyn Write, report: &RemoteChange) -> io::Result<Health> {
+    let RemoteChange { remote, done, changed, backlog, .. } = report;
+    let deleted = if *done { "deleted there" } else { "would be deleted there" };
+    let health = changes(out, report, deleted, "")?;
+    if !changed.is_empty() {
+        let will = if *done { "will" } else { "would" };
+        writeln!(
+            out,
+            "a running or the next replication {will} send {} to {remote}",
+            counted(*backlog, "entry")
+        )?;
+    }
+    Ok(health)
 }
 
 fn resent(out: &mut dyn Write, report: &RemoteChange) -> io::Result<Health> {

@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use georepl::__private::{Finding, Scope, Selection, Step, counted, group, split};
 
 use super::layout;
-use crate::config::Location;
+use crate::config::{Location, Pulsar};
 use crate::control::protocol::Globs;
 
 /// The rows of the command itself and of the next prompt.
@@ -27,8 +27,14 @@ impl View {
     /// It cuts no list.
     pub(super) fn new(source: Option<&Location>, is_verbose: bool) -> Self {
         let source = source.map(|it| it.clone().absolute().to_string());
-        let scope = Scope { source, selection: None };
+        let scope = Scope { source, ..Scope::default() };
         Self { scope, is_verbose, limit: usize::MAX, names_max: usize::MAX }
+    }
+
+    /// Lets a remedy have the remote's address.
+    pub(super) fn to(mut self, remote: &Pulsar) -> Self {
+        self.scope.remote = Some(remote.clone().absolute().to_string());
+        self
     }
 
     /// Lets a remedy for all `topics` repeat the arguments that have selected them.
@@ -133,7 +139,9 @@ mod tests {
         Some(match remedy {
             Remedy::Why => Remedy::ListQuarantine,
             Remedy::ListQuarantine => Remedy::Resend,
-            Remedy::Resend => Remedy::Seek { to: "3:17".into() },
+            Remedy::Resend => Remedy::Refill,
+            Remedy::Refill => Remedy::Recopy,
+            Remedy::Recopy => Remedy::Seek { to: "3:17".into() },
             Remedy::Seek { .. } => Remedy::AcceptGap,
             Remedy::AcceptGap => Remedy::Resume,
             Remedy::Resume => Remedy::Replicate { to: None, options },
@@ -163,7 +171,9 @@ mod tests {
         ];
         for remedy in std::iter::successors(Some(Remedy::Why), next) {
             let finding = Finding::default().remote("east").remedy(remedy);
-            let findings = Vec::from_iter(topics.iter().map(|it| finding.clone().topic(&**it)));
+            let count = if finding.remedies == [Remedy::Refill] { 3 } else { topics.len() };
+            let findings =
+                Vec::from_iter(topics[..count].iter().map(|it| finding.clone().topic(&**it)));
             for view in &views {
                 let commands =
                     group(&findings)[0].steps(&view.scope, view.names_max).remove(0).commands;

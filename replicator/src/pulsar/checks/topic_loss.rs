@@ -452,7 +452,8 @@ impl Origin<'_> {
 fn describe_loss(topic: &str) -> String {
     format!(
         "{topic} was deleted or truncated at the remote, with the entries that it had confirmed; if the \
-         remote's address is right, resend those that the source still has with georepl seek --to earliest"
+         remote's address is right, send again what the source still has: from Pulsar with georepl resend, \
+         and from a region with georepl seek --to earliest"
     )
 }
 

@@ -16,6 +16,7 @@ pub(super) mod workload;
 mod advance;
 pub(super) mod custody;
 
+pub(super) mod replacement;
 mod report;
 
 mod clients;

@@ -679,7 +679,7 @@ fn describe_missing(audit: &Audit, first: Position, positions: &Positions) -> St
     format!(
         "the remote would not deliver {entries} entries of its backlog, from {first} on; consume \
          them at the source, or first remove what trims or filters them (the remote's retention, a rule's ttl, \
-         replicate_to, or no --forward) and then send them with georepl seek --to {to}, which repeats the later ones"
+         replicate_to, or no --forward) and then copy the topic again with georepl resend, or seek --to {to}, which repeats the later ones"
     )
 }
 

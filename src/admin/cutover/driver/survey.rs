@@ -99,6 +99,7 @@ impl Run<'_> {
             clients,
             topic,
             start: Some(state.start),
+            is_empty: readings.remote.entries(self.client, &facts.remote_topic).await? == 0,
             sent_back: sync.sent_back(),
             departures: state.departures,
         })

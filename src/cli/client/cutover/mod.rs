@@ -40,7 +40,7 @@ pub(super) async fn run(args: CutoverArgs, interrupt: Interrupt) -> Result<Healt
     let stop =
         args.stop.map(Stop::command).transpose()?.or_else(|| args.confirm.then(Stop::confirm));
     let request = CutoverRequest {
-        to,
+        to: to.clone(),
         map,
         topics: topics.clone(),
         subscriptions,
@@ -76,7 +76,8 @@ pub(super) async fn run(args: CutoverArgs, interrupt: Interrupt) -> Result<Healt
     }
     show::print(&report, &args.output, |out, report: &Cutover| {
         let partitions = report.partitions.iter().map(|it| &it.topic);
-        let view = View::new(Some(&from), args.verbose).selected(&topics, &globs, partitions);
+        let view =
+            View::new(Some(&from), args.verbose).to(&to).selected(&topics, &globs, partitions);
         show::wrapped(out, |out| write(out, report, &view, moves_all))
     })
 }
