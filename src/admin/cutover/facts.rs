@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use georepl_cursor::Place;
-use georepl_replicator::pulsar::__private::{Doubt, Tables};
+use georepl_replicator::pulsar::__private::{Doubt, History, Tables};
 use georepl_replicator::pulsar::Threat;
 use georepl_replicator::pulsar::failover::{Clients, Departure, Positions, Settlement, Usage};
 use georepl_replicator::verify::Report;
@@ -78,10 +78,11 @@ pub(super) struct Comparison {
     pub(super) differences: Vec<String>,
 }
 
-/// What the remote's policies may do later.
+/// What the remote's policies have done to the history, and what they may do later.
 #[derive(Clone, Default)]
 pub(super) struct Risks {
     pub(super) threats: Vec<Threat>,
+    pub(super) history: History,
     /// After so many seconds without a producer, the remote deletes the topic.
     pub(super) inactive_lifetime: Option<u64>,
 }

@@ -160,9 +160,10 @@ impl<'a> Machine<'a> {
 
     /// The wait outlasts every other blocker, such as that of an outage.
     fn has_lasting_blocker(&self, found: &Found) -> bool {
-        use BlockerReason::{Differs, Gap, UnsupportedTopic, WouldLose};
+        use BlockerReason::{Differs, Gap, Trimmed, UnsupportedTopic, WouldLose};
         let is_lasting = |it: &Blocker| {
-            !it.accepted && matches!(it.reason, Differs | Gap | UnsupportedTopic | WouldLose)
+            !it.accepted
+                && matches!(it.reason, Differs | Gap | Trimmed | UnsupportedTopic | WouldLose)
         };
         found.failure.is_none() && found.blockers(self.request, Phase::Ready).iter().any(is_lasting)
     }

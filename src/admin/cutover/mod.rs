@@ -72,6 +72,7 @@ impl Admin {
                 is_selection_explicit,
                 accepted: &options.accept,
                 is_full: options.full,
+                needs_history: options.history,
             };
             let run = Run::new(self, remote, topics, options, request)?;
             self.manager.check_remote_name(remote.name())?;

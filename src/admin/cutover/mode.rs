@@ -70,6 +70,8 @@ pub(super) struct Request<'a> {
     pub(super) is_selection_explicit: bool,
     pub(super) accepted: &'a [BlockerReason],
     pub(super) is_full: bool,
+    /// Missing history is a blocker, and not a warning.
+    pub(super) needs_history: bool,
 }
 
 impl Mode {

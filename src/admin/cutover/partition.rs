@@ -4,7 +4,7 @@ use georepl_replicator::pulsar::__private::{Applications, Unshared};
 
 use super::facts::{Facts, Pass, RemoteTopic};
 use super::mode::{Mode, Phase, Request, Scope, Stop};
-use super::report::BlockerReason::{Differs, ProducerConnected, WouldLose};
+use super::report::BlockerReason::{Differs, ProducerConnected, Trimmed, WouldLose};
 use super::step::{Check, Step};
 use super::verdict::decide;
 use crate::error::Error;
@@ -197,7 +197,7 @@ fn is_loss_provisional(facts: &Facts, request: Request<'_>) -> bool {
     let verdict = decide(facts, request);
     let mut reasons = verdict.blockers.iter().map(|it| it.reason);
     !verdict.is_in_use
-        && reasons.any(|it| matches!(it, WouldLose | Differs) && !request.accepts(it))
+        && reasons.any(|it| matches!(it, WouldLose | Differs | Trimmed) && !request.accepts(it))
 }
 
 fn has_changed_before_termination(facts: &Facts) -> bool {

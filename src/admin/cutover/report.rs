@@ -27,6 +27,9 @@ pub struct CutoverOptions {
     pub consumers_only: bool,
     /// Also compares the entries that no subscription needs.
     pub full: bool,
+    /// Blocks if the remote lacks the start of the history that the source retains, or may retain, by a policy.
+    /// Otherwise that is a warning.
+    pub history: bool,
     /// Also sends the messages of other clusters. An earlier run with that option implies it.
     pub forward: bool,
     /// Terminates the source's topics once nothing blocks. This cannot be undone.
@@ -215,7 +218,7 @@ pub enum BlockerReason {
     WouldRepeat,
     /// The entries, the partition counts or the schemas differ, or only the remote's topic is terminated.
     Differs,
-    /// In a full comparison, the remote has trimmed history that the source retains.
+    /// The remote lacks history that the source retains. See [`CutoverOptions::history`] and [`CutoverOptions::full`].
     Trimmed,
     /// The remote lacks a policy, a property or a grant of the source.
     Policies,

@@ -1,7 +1,7 @@
 //! Turns the facts about a partition into its counts, blockers and warnings. It does no I/O.
 
 use georepl_cursor::Place;
-use georepl_replicator::pulsar::__private::{Doubt, Tables};
+use georepl_replicator::pulsar::__private::{Doubt, History, Tables};
 use georepl_replicator::pulsar::failover::{Compaction, Failover, Settled};
 use georepl_replicator::pulsar::{PulsarRemote, Threat};
 
@@ -13,6 +13,11 @@ use crate::error::ErrorKind;
 use crate::finding::{Finding, Remedy, counted};
 use crate::manager::pulsar::{Handover, Shortfall};
 use crate::source::pulsar::OPEN_GAP;
+
+const MISSING_HISTORY: &str = "the remote has trimmed or never got the oldest messages that the source retains, \
+    so a reader would miss them";
+const FILTERED_HISTORY: &str = "a reader would miss the retained messages of other clusters; add --forward, \
+    and then copy the topic again";
 
 #[derive(Clone, Default)]
 pub(super) struct Verdict {
@@ -607,7 +612,10 @@ impl Judge<'_> {
     }
 
     fn risks(&mut self) {
-        let Some(Risks { threats, inactive_lifetime }) = self.facts.risks.done() else { return };
+        let Some(Risks { threats, history, inactive_lifetime }) = self.facts.risks.done() else {
+            return;
+        };
+        self.history(history);
         if let Some(seconds) = inactive_lifetime {
             self.warn(format!(
                 "the remote deletes it as inactive after {seconds} s without a producer, with its schema \
@@ -624,6 +632,27 @@ impl Judge<'_> {
                 }
                 risk => self.warn(risk),
             }
+        }
+    }
+
+    fn history(&mut self, history: &History) {
+        let has_filtered = self.facts.anchor().is_some_and(|anchor| anchor.has_filtered);
+        let blocker = match history {
+            History::NotRetained => return,
+            // A full comparison has counted the entries, and the filtered ones have their warning.
+            _ if self.request.is_full || (has_filtered && !self.request.needs_history) => return,
+            _ if has_filtered => self.blocker(Reason::Trimmed, FILTERED_HISTORY).spoiled(),
+            History::Complete => return,
+            History::Missing => self.blocker(Reason::Trimmed, MISSING_HISTORY).spoiled(),
+            History::Unknown(cause) => {
+                self.blocker(Reason::Unchecked, format!("cannot compare the history: {cause}"))
+            }
+        };
+        match self.request.needs_history {
+            true => self.add(blocker),
+            false if blocker.remedies.is_empty() => self.warn(blocker.detail),
+            false => self
+                .warn(blocker.detail + "; raise its retention, and copy again with georepl resend"),
         }
     }
 

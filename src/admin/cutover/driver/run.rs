@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use georepl_cursor::{Place, Position};
-use georepl_replicator::pulsar::__private::{CutoverSync, Reading};
+use georepl_replicator::pulsar::__private::{CutoverSync, History, Reading};
 use georepl_replicator::pulsar::source::AnchorState;
 use georepl_replicator::pulsar::{PulsarRemote, PulsarSource, partition_of};
 use parking_lot::Mutex;
@@ -65,6 +65,8 @@ pub(super) struct Progress {
     pub(super) compared: Option<Compared>,
     /// A full comparison holds only until the remote trims.
     pub(super) remote_start: Option<Place>,
+    /// So does this.
+    pub(super) history: Option<History>,
 }
 
 /// The same place at the source and at the remote.

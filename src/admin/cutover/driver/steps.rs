@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use georepl_replicator::pulsar::__private::{
-    Activity, CutoverSync, Origins, Purpose, Reading, Readings, Tables, Tail,
+    Activity, CutoverSync, Histories, History, Origins, Purpose, Reading, Readings, Tables, Tail,
 };
 use georepl_replicator::pulsar::failover::{Compaction, Positions, Subscriptions};
 use georepl_replicator::pulsar::policies::Policies;
@@ -212,6 +212,7 @@ impl Partition<'_, '_> {
         if run.request.is_full && progress.remote_start != survey.start {
             progress.compared = None;
         }
+        progress.history.take_if(|_| progress.remote_start != survey.start);
         progress.remote_start = survey.start;
         Ok(survey)
     }
@@ -329,7 +330,31 @@ impl Partition<'_, '_> {
         Compaction::new(run.source, &facts.topic, run.client, &facts.remote_topic)
     }
 
-    async fn find_risks(&self) -> Result<Risks, Error> {
+    /// A last pass reads nothing for this, unless the remote has trimmed.
+    async fn compare_history(&mut self) -> Result<History, Error> {
+        let Self { run, facts, progress, readings, .. } = self;
+        let Some(anchor) = facts.anchor().filter(|_| run.request.scope == Scope::All) else {
+            return Ok(History::NotRetained);
+        };
+        let histories = Histories {
+            source: (run.source, &facts.topic),
+            remote: (run.client, &facts.remote_topic),
+            remote_name: run.remote.name(),
+            replicated: anchor.place,
+            readings,
+        };
+        let history = match progress.history.clone() {
+            Some(known) if known == History::Complete || !facts.is_live() => known,
+            None if !facts.is_live() && histories.have_as_many().await? => {
+                return Ok(History::NotRetained);
+            }
+            _ => histories.compare().await?,
+        };
+        Ok(progress.history.insert(history).clone())
+    }
+
+    async fn find_risks(&mut self) -> Result<Risks, Error> {
+        let history = Box::pin(self.compare_history()).await?;
         let Self { run, facts, .. } = self;
         let writes = run.request.mode.writes();
         let mut names = Vec::new();
@@ -347,7 +372,7 @@ impl Partition<'_, '_> {
         if writes && threats.contains(&Threat::IdleExpiry) {
             run.sync(facts).mark_active().await?;
         }
-        Ok(Risks { threats, inactive_lifetime })
+        Ok(Risks { threats, history, inactive_lifetime })
     }
 
     /// Confirms the sync of the partition's own settings that an earlier pass has made.

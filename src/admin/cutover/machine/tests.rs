@@ -428,6 +428,7 @@ fn request(mode: Mode, scope: Scope) -> Request<'static> {
         is_selection_explicit: false,
         accepted: &[],
         is_full: false,
+        needs_history: false,
     }
 }
 

@@ -103,6 +103,7 @@ fn request() -> Request<'static> {
         is_selection_explicit: false,
         accepted: &[],
         is_full: false,
+        needs_history: false,
     }
 }
 
@@ -240,6 +241,26 @@ fn full_comparison_also_needs_the_history() {
         (|it| it.report().trimmed_at_remote = 1, "trimmed"),
     ];
     check(|request| request.is_full = true, cases);
+}
+
+#[test]
+fn missing_history_is_a_warning_unless_readers_are_covered() {
+    let missing: fn(&mut Facts) = |facts| facts.risks.edit().history = History::Missing;
+    let unknown: fn(&mut Facts) =
+        |facts| facts.risks.edit().history = History::Unknown("no reader".into());
+    let filtered: fn(&mut Facts) = |facts| {
+        facts.risks.edit().history = History::Complete;
+        facts.cursor().has_filtered = true;
+    };
+    check(|_| {}, &[(missing, "warning"), (unknown, "warning"), (filtered, "warning")]);
+    let cases: &[Case] = &[
+        (missing, "trimmed"),
+        (unknown, "unchecked"),
+        (filtered, "trimmed warning"),
+        (|facts| facts.cursor().has_filtered = true, "warning"),
+        (|facts| facts.risks.edit().history = History::Complete, ""),
+    ];
+    check(|request| request.needs_history = true, cases);
 }
 
 #[test]
