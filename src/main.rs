@@ -6,6 +6,7 @@ mod config;
 mod control;
 mod daemon;
 mod http;
+mod terminal;
 
 #[tokio::main]
 async fn main() -> std::process::ExitCode {

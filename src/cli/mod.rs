@@ -54,7 +54,8 @@ pub(crate) async fn run() -> ExitCode {
         };
         let default = format!("{default},georepl::source::notices=warn");
         let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default));
-        let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
+        let log =
+            tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| crate::terminal::Log);
         // Reporting a failed write would panic if standard error is closed.
         log.log_internal_errors(false).init();
     }

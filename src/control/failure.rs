@@ -82,5 +82,5 @@ pub(crate) fn say(message: impl std::fmt::Display) {
     if SAYS_IN_LOG.load(Ordering::Relaxed) {
         return tracing::warn!("{message}");
     }
-    let _ = writeln!(std::io::stderr(), "georepl: {message}");
+    let _ = crate::terminal::above(|| writeln!(std::io::stderr(), "georepl: {message}"));
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use georepl::__private::counted;
 use georepl::Absent;
-use indicatif::{HumanBytes, HumanDuration, ProgressBar, ProgressFinish, ProgressStyle};
+use indicatif::{HumanBytes, HumanDuration, ProgressBar, ProgressStyle};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -21,6 +21,7 @@ use crate::control::autorecovery::{
 };
 use crate::control::protocol::{Command, RecoveryRequest};
 use crate::control::{ATTACH_TIMEOUT, Exit, Failure, say};
+use crate::terminal::Bar;
 
 pub(super) async fn run(command: RecoveryCommand, interrupt: Interrupt) -> Result<Health, Failure> {
     let (on, request) = match command {
@@ -117,7 +118,7 @@ async fn call(
         }
         let style = ProgressStyle::with_template("{msg:6} {wide_bar} {pos} of {len} ledgers");
         let bar = ProgressBar::no_length().with_style(style.expect("the template is well formed"));
-        let bar = bar.with_finish(ProgressFinish::AndClear);
+        let bar = Bar::show(bar);
         loop {
             match connection.next().await? {
                 Response::Done(report) => return Ok(report),

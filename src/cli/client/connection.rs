@@ -23,6 +23,7 @@ use crate::control::protocol::{Command, Purpose, Request};
 use crate::control::{
     ATTACH_TIMEOUT, Attached, Exit, Failure, LedgerServer, Owner, RETRY_DELAY, attach,
 };
+use crate::terminal::Bar;
 
 /// The buffer of an in-memory connection.
 const DUPLEX_BYTES: usize = 256 << 10;
@@ -151,7 +152,7 @@ impl Connection {
                 Response::Done(report) => return Ok(report),
                 Response::Progress(progress) => {
                     spinner.show(&progress);
-                    spinner.suspend(|| on_progress(progress));
+                    on_progress(progress);
                 }
                 Response::Data(_) => return Err(Failure::failed("unexpected data frame")),
             }
@@ -199,32 +200,17 @@ pub(super) async fn next_response(
 }
 
 /// Shows a command's progress on a terminal.
-pub(super) struct Spinner(ProgressBar);
+pub(super) struct Spinner(Bar);
 
 impl Spinner {
     pub(super) fn new() -> Self {
-        let bar = ProgressBar::new_spinner();
         let style = ProgressStyle::with_template("{spinner} {wide_msg}");
-        bar.set_style(style.expect("the template is well formed"));
-        Self(bar)
-    }
-
-    pub(super) fn hidden() -> Self {
-        Self(ProgressBar::hidden())
-    }
-
-    pub(super) fn suspend(&self, print: impl FnOnce()) {
-        self.0.suspend(print);
+        let style = style.expect("the template is well formed");
+        Self(Bar::show(ProgressBar::new_spinner().with_style(style)))
     }
 
     pub(super) fn show(&self, progress: &Value) {
         self.0.set_message(show::progress(progress));
         self.0.tick();
-    }
-}
-
-impl Drop for Spinner {
-    fn drop(&mut self) {
-        self.0.finish_and_clear();
     }
 }

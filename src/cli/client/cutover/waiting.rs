@@ -14,6 +14,7 @@ use super::super::progress_log::ProgressLog;
 use super::super::show;
 use super::stop::Stop;
 use crate::control::{Failure, say};
+use crate::terminal;
 
 /// Scripts wait for this line.
 const READY: &str = "ready: stop the applications";
@@ -26,13 +27,13 @@ pub(super) async fn report(
     is_json: bool,
 ) -> Result<Value, Failure> {
     let mut announcer = Announcer { is_json, ..Announcer::default() };
-    let (mut spinner, mut declaration) = (Spinner::new(), Fuse::terminated());
+    let (mut spinner, mut declaration) = (Some(Spinner::new()), Fuse::terminated());
     loop {
         let response = tokio::select! {
             response = connection.next() => response?,
             declared = &mut declaration => {
                 announcer.prompt = None;
-                spinner = Spinner::new();
+                spinner = Some(Spinner::new());
                 // The next read detects a broken connection.
                 let _ = connection.outbox.send(&declared).await;
                 continue;
@@ -54,10 +55,10 @@ pub(super) async fn report(
             announcer.prompt = Some(stop.prompt());
             declaration = stop.declaration().boxed().fuse();
             // The operator or the stop command has the terminal.
-            spinner = Spinner::hidden();
+            spinner = None;
         }
-        spinner.show(&progress);
-        spinner.suspend(|| announcer.on_progress(&progress));
+        spinner.iter().for_each(|spinner| spinner.show(&progress));
+        announcer.on_progress(&progress);
     }
 }
 
@@ -126,7 +127,7 @@ impl Announcer {
         say(describe_downtime(estimate.as_ref()));
         let out: &mut dyn Write = if self.is_json { &mut io::stderr() } else { &mut io::stdout() };
         // The switch goes on if a script has closed the pipe.
-        let _ = writeln!(out, "{READY}");
+        let _ = terminal::above(|| writeln!(out, "{READY}"));
         self.prompt.into_iter().for_each(say);
     }
 }

@@ -25,8 +25,7 @@ pub(super) async fn run(args: FailoverArgs, mut interrupt: Interrupt) -> Result<
     });
     let run = async {
         if !has_plan {
-            let notes = failover.recall_mapping().await;
-            spinner.suspend(|| notes.iter().for_each(say));
+            failover.recall_mapping().await.iter().for_each(say);
         }
         failover.run().await
     };
