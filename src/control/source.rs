@@ -10,7 +10,7 @@ use georepl::Error;
 use georepl::admin::{Admin, PolicyFinding, PolicyOutcome, Status};
 use georepl::manager::NameMap;
 use georepl::replicator::pulsar::__private::{
-    Lockout, check_copied_retention, keeps_subscribed, lockouts,
+    Lockout, check_copied_retention, keeps_subscribed, lockouts, retains_history,
 };
 use georepl::replicator::pulsar::failover::Subscriptions;
 use georepl::replicator::pulsar::source::Checked;
@@ -174,7 +174,7 @@ pub(super) async fn check(
     Ok(findings.into_iter().map(row).collect())
 }
 
-/// Grades two warnings by what the remote has after `replicate`.
+/// Grades the warnings again by what the remote has after `replicate`, and by what the cut-over reports.
 async fn regrade_as_planned(
     source: &PulsarSource,
     remote: &PulsarRemote,
@@ -182,16 +182,37 @@ async fn regrade_as_planned(
     differences: &[PolicyFinding],
     finding: &mut Checked,
 ) {
-    let (Grade::Warning, Some(topic)) = (finding.grade, &finding.topic) else { return };
-    if finding.aspect == "retention" && gets_retention(topic, differences) {
-        *finding = check_copied_retention(source, topic).await;
-    } else if finding.aspect == "inactive-topics"
-        && keeps_subscribed(remote, &names.apply(topic)).await
-        && let Ok(Some(clients)) = Subscriptions::of(source, topic).clients().await
-        && !clients.subscriptions.is_empty()
-    {
-        finding.grade = Grade::Ok;
-        finding.detail = "with --subscriptions, the remote's topic has a subscription".into();
+    let (Grade::Warning, Some(topic)) = (finding.grade, finding.topic.clone()) else { return };
+    let is_harmless = match &*finding.aspect {
+        "retention" => {
+            if gets_retention(&topic, differences) {
+                *finding = check_copied_retention(source, &topic).await;
+            }
+            // Otherwise the remote keeps as much as the source, or the retention has a finding of its own.
+            finding.unseen.is_none()
+        }
+        "inactive-topics" => {
+            let clients = Subscriptions::of(source, &topic).clients().await;
+            let is_subscribed =
+                clients.is_ok_and(|found| found.is_some_and(|all| !all.subscriptions.is_empty()));
+            if is_subscribed && keeps_subscribed(remote, &names.apply(&topic)).await {
+                finding.detail =
+                    "with --subscriptions, the remote's topic has a subscription".into();
+            } else if retains_history(source, &topic).await == Ok(true)
+                && source.inspect(&topic).await.is_ok_and(|state| state.entries > 0)
+            {
+                finding.detail = "the retention keeps the remote's topic".into();
+            } else {
+                return;
+            }
+            true
+        }
+        // Each consumer restarts in a migration.
+        "message-ids" => true,
+        _ => false,
+    };
+    if is_harmless {
+        (finding.grade, finding.unseen) = (Grade::Ok, None);
     }
 }
 
@@ -252,9 +273,8 @@ fn difference(finding: &PolicyFinding, may_be_shared: bool) -> Checked {
         (false, true) => ("policies", BLOCKS),
         (false, false) => ("policies", ""),
     };
-    Checked::new(
-        Some(resource),
-        aspect,
-        (grade, format!("{}{values}: {detail}{effect}", setting.escape_debug())),
-    )
+    let detail = format!("{}{values}: {detail}{effect}", setting.escape_debug());
+    let mut checked = Checked::new(Some(resource), aspect, (grade, detail));
+    checked.unseen = finding.unseen().map(Into::into);
+    checked
 }

@@ -171,10 +171,16 @@ impl Target<'_> {
             Remedy::AcceptGap => for_each(&["skip"], &["--gap", "--yes"]),
             Remedy::Resume => for_all(&["resume", "--remote", remote], &[]),
             Remedy::Replicate { to, options } => {
-                Some(vec![self.to_remote("replicate", "--all", to.as_deref(), options)?])
+                let topics = self.selector(None)?;
+                Some(vec![self.to_remote(("replicate", "--all"), topics, to.as_deref(), options)])
             }
             Remedy::Undo { options } => {
-                Some(vec![self.to_remote("cutover --undo", "--match=*", None, options)?])
+                // A pattern also covers the policies of the namespaces without topics.
+                let whole = self.scope.selection.as_ref().filter(|selection| {
+                    !selection.matching.is_empty() && selection.is_only(&self.topics, None)
+                });
+                let topics = whole.map(Selection::arguments).or_else(|| self.selector(None))?;
+                Some(vec![self.to_remote(("cutover --undo", "--match=*"), topics, None, options)])
             }
             Remedy::Clear => for_each(&["clear"], &["--yes"]),
             Remedy::Remove => for_all(&["remote", "remove", remote], &["--yes"]),
@@ -202,19 +208,18 @@ impl Target<'_> {
     /// `all` is the option with which the command selects every topic.
     fn to_remote(
         &self,
-        verb: &str,
-        all: &str,
+        (verb, all): (&str, &str),
+        mut topics: Vec<String>,
         to: Option<&str>,
         options: &[String],
-    ) -> Option<String> {
-        let mut topics = self.selector(None)?;
+    ) -> String {
         if topics.is_empty() {
             topics.push(all.into());
         }
         let from = self.scope.source.as_ref().map(|it| format!(" --from {}", quote(it)));
         let to = self.address(to);
         let rest = Vec::from_iter(topics.iter().chain(options).map(|it| quote(it))).join(" ");
-        Some(format!("georepl {verb}{} --to {to} {rest}", from.unwrap_or_default()))
+        format!("georepl {verb}{} --to {to} {rest}", from.unwrap_or_default())
     }
 
     /// It changes nothing, so it may select more topics. Only a superuser can list all of a Pulsar cluster.

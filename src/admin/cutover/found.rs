@@ -1,5 +1,7 @@
 //! What one pass over all partitions has found, and whether that is enough for GO. It does no I/O.
 
+use std::collections::BTreeMap;
+
 use georepl_replicator::pulsar::policies::{PolicyFinding, PolicyOutcome};
 use wildmatch::WildMatch;
 
@@ -25,6 +27,8 @@ pub(super) struct Found {
     /// Those that follow from no partition's facts.
     pub(super) blockers: Vec<Blocker>,
     pub(super) warnings: Vec<String>,
+    /// By its warning, what the role cannot see.
+    pub(super) unseen: BTreeMap<String, String>,
     /// It has ended the run before its last step.
     pub(super) failure: Option<Error>,
 }

@@ -111,6 +111,7 @@ fn answer(run: &Run<'_>, request: Request<'_>, machine: &Machine<'_>) -> Cutover
         blockers,
         policies: found.policies.done().cloned().unwrap_or_default(),
         warnings: found.warnings.clone(),
+        unseen: found.unseen.clone(),
         partitions: found.partitions.iter().map(|facts| decide(facts, request).evidence).collect(),
         not_carried: not_carried.map(String::from).collect(),
     }

@@ -1,5 +1,6 @@
 //! The options and the answer of a cut-over.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use georepl_replicator::pulsar::policies::PolicyFinding;
@@ -116,6 +117,9 @@ pub struct Cutover {
     /// Risks that concern no selected topic, and do not prevent GO.
     #[serde(default)]
     pub warnings: Vec<String>,
+    /// Those of the warnings whose only cause is that the role cannot see something, each with what that is.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub unseen: BTreeMap<String, String>,
     /// What the applications must not expect at the remote.
     pub not_carried: Vec<String>,
 }
@@ -271,21 +275,15 @@ impl BlockerReason {
                 "check the name; georepl topic list shows the topics, and georepl status their subscriptions"
             }
             Self::UnsupportedTopic => "migrate it another way, and select only the other topics",
-            Self::ProducerConnected => "stop the producer, and run cutover again",
-            Self::ConsumerConnected => "stop the consumer, and run cutover again",
-            Self::OpenTransaction => {
-                "wait until it is committed, is aborted or has timed out, and run cutover again"
-            }
+            Self::ProducerConnected => "stop the producer",
+            Self::ConsumerConnected => "stop the consumer",
+            Self::OpenTransaction => "wait until it is committed, is aborted or has timed out",
             Self::Gap => "decide whether the applications can do without these entries",
-            Self::NotCopied => {
-                "remove the cause, which georepl why also shows, and run cutover again"
-            }
-            Self::SourceMoved => "stop what still uses the source, and run cutover again",
-            Self::WouldLose => {
-                "remove the cause, or consume these entries at the source, and run cutover again"
-            }
+            Self::NotCopied => "remove the cause, which georepl why also shows",
+            Self::SourceMoved => "stop what still uses the source",
+            Self::WouldLose => "remove the cause, or consume these entries at the source",
             Self::WouldRepeat => {
-                "run cutover again; if they remain, accept this for consumers that tolerate repeats"
+                "try again; if they remain, accept this for consumers that tolerate repeats"
             }
             Self::Differs => {
                 "find the cause with georepl verify and remove it, or accept this if the difference is intended"
@@ -294,9 +292,9 @@ impl BlockerReason {
                 "accept this if nothing reads the history; otherwise raise the remote's retention, and copy the topic again"
             }
             Self::Policies => {
-                "remove the cause and run cutover again, or leave it to a later stage with --accept policies"
+                "remove the cause, or leave it to a later stage with --accept policies"
             }
-            Self::Unchecked => "remove the cause, and run cutover again",
+            Self::Unchecked => "remove the cause",
         }
     }
 }

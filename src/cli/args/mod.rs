@@ -36,6 +36,7 @@ pub(crate) use self::quarantine::{QuarantineCommand, QuarantinedEntry};
 pub(crate) use self::region::{BookieCommand, CheckArgs, RegionCommand, ReplicateArgs, WhyArgs};
 pub(crate) use self::remote::{PauseArgs, RemoteCommand};
 pub(crate) use self::run::{ReloadArgs, RunArgs};
+pub(crate) use self::settings::PolicyArgs;
 pub(crate) use self::topic::{OneTopic, TopicCommand};
 pub(crate) use self::verify::VerifyArgs;
 

@@ -102,11 +102,11 @@ pub(crate) struct PolicyArgs {
     /// Include tenants, namespaces, policies, properties and a topic's termination. Those that could
     /// delete or refuse the copies, such as a TTL, wait for cutover
     #[arg(long)]
-    policies: bool,
+    pub(crate) policies: bool,
     /// With --policies, also include grants, and the admin roles of a tenant that has no other namespaces
     /// at the remote
     #[arg(long, requires = "policies")]
-    permissions: bool,
+    pub(crate) permissions: bool,
     #[command(flatten)]
     shared: SharedArg,
 }
@@ -126,7 +126,7 @@ impl From<PolicyArgs> for PolicyFlags {
 }
 
 /// `--match` beside a list of topics.
-#[derive(Args)]
+#[derive(Args, Clone)]
 pub(crate) struct MatchArg {
     /// Only the topics that match a glob with * and ?, such as 'shop/eu/*'. May be repeated
     #[arg(long = "match", value_name = "GLOB", value_parser = glob, conflicts_with = "topics")]
@@ -158,7 +158,7 @@ impl ListedArg {
     }
 }
 
-#[derive(Args)]
+#[derive(Args, Clone)]
 pub(crate) struct ExceptArg {
     /// Leave out the topics that match a glob. May be repeated
     #[arg(long, value_name = "GLOB", value_parser = glob, conflicts_with = "topics")]

@@ -46,6 +46,7 @@ pub(super) fn paragraph(text: &str) -> String {
 pub(super) fn wrap_prose(text: &str) -> String {
     let width = width();
     let wrap = |line: &str| match console::measure_text_width(line) <= width
+        || line.starts_with("    georepl ")
         || [" --region ", " --from "].iter().any(|flag| line.contains(flag))
     {
         true => format!("{line}\n"),

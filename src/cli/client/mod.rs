@@ -10,6 +10,7 @@ mod input;
 mod layout;
 mod ledger;
 mod monitored;
+mod next;
 mod progress_log;
 mod publish;
 mod reload;

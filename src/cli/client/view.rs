@@ -1,6 +1,6 @@
 //! Decides how much of a report is printed, and prints its findings.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 
 use georepl::__private::{Finding, Scope, Selection, Step, counted, group, split};
@@ -67,7 +67,10 @@ impl View {
 
     /// Its commands stay whole.
     pub(super) fn cut_at(&self, limit: usize) -> Self {
-        Self { limit: if self.is_verbose { usize::MAX } else { limit }, ..self.clone() }
+        Self {
+            limit: if self.is_verbose { usize::MAX } else { limit.min(self.limit) },
+            ..self.clone()
+        }
     }
 
     /// At a terminal, it cuts the lists until the report fits one screen, or each has one item.
@@ -92,6 +95,17 @@ impl View {
             // A command that can be pasted is worth more than a row.
             view.names_max = view.names_max.min(4 * view.limit);
         }
+    }
+
+    /// One warning for everything that the role cannot see.
+    pub(super) fn unseen<'a>(subjects: impl IntoIterator<Item = &'a str>) -> Option<String> {
+        let subjects = Vec::from_iter(BTreeSet::from_iter(subjects));
+        (!subjects.is_empty()).then(|| {
+            format!(
+                "the role cannot see {}; ask a superuser if that matters, and see --verbose",
+                subjects.join("; ")
+            )
+        })
     }
 
     /// Pass the worst first. Every kind appears, however low the limit is.

@@ -63,18 +63,21 @@ pub struct Checked {
     pub grade: Grade,
     /// The explanation, with the remedy.
     pub detail: String,
+    /// What the role cannot see, if that is the only cause of a warning.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unseen: Option<String>,
 }
 
 impl Checked {
     #[doc(hidden)]
     pub fn new(topic: Option<&str>, aspect: &str, (grade, detail): (Grade, String)) -> Self {
-        Self { topic: topic.map(Into::into), aspect: aspect.into(), grade, detail }
+        Self { topic: topic.map(Into::into), aspect: aspect.into(), grade, detail, unseen: None }
     }
 }
 
 impl From<Finding> for Checked {
     fn from(Finding { topic, aspect, grade, detail }: Finding) -> Self {
         let aspect = serde_json::json!(aspect).as_str().unwrap_or_default().to_owned();
-        Self { topic, aspect, grade, detail }
+        Self { topic, aspect, grade, detail, unseen: None }
     }
 }

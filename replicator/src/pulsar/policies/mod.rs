@@ -211,6 +211,14 @@ impl PolicyFinding {
         Self { resource, setting, outcome, source: None, remote: None, detail, shared_with }
     }
 
+    /// What the role cannot see, if that is why the setting is not copied.
+    #[doc(hidden)]
+    pub fn unseen(&self) -> Option<&'static str> {
+        let is_unread = self.outcome == PolicyOutcome::Kept
+            && table::split(&self.setting).0 == table::UNREADABLE;
+        is_unread.then_some("the tenant's admin roles, which are not copied")
+    }
+
     /// The same setting, which the cut-over must not apply.
     #[doc(hidden)]
     #[must_use]

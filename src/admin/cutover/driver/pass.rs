@@ -31,6 +31,7 @@ impl Run<'_> {
         found.warnings.extend(self.describe_dropped());
         let defaults = self.client.check_defaults(self.source).await;
         if defaults.grade != Grade::Ok {
+            found.unseen.extend(defaults.unseen.map(|what| (defaults.detail.clone(), what)));
             found.warnings.push(defaults.detail);
         }
         self.carry_policies(found).await;

@@ -10,7 +10,7 @@ use crate::cli::client::view::View;
 
 const LINES_PER_REASON: usize = 5;
 
-/// Those that stopping the applications cures come after the others.
+/// The accepted ones come first. Those that stopping the applications cures come after the others.
 pub(super) fn write(
     out: &mut dyn Write,
     blockers: &[Blocker],
@@ -32,15 +32,15 @@ pub(super) fn write(
         );
 
         groups
-            .entry((it.accepted, rank, it.reason.name(), &it.remedy))
+            .entry((!it.accepted, rank, it.reason.name(), &it.remedy))
             .or_default()
             .push(finding_of_blocker(it, remote));
     }
-    for ((is_accepted, _, reason, remedy), findings) in groups {
-        let verb = if is_accepted { "accepted" } else { "blocked" };
+    for ((blocks, _, reason, remedy), findings) in groups {
+        let verb = if blocks { "blocked" } else { "accepted" };
         writeln!(out, "{verb} ({reason})")?;
         view.cut_at(LINES_PER_REASON).findings(out, "  ", &findings)?;
-        if !is_accepted {
+        if blocks {
             writeln!(out, "  remedy: {remedy}")?;
         }
     }

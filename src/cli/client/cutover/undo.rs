@@ -11,13 +11,13 @@ use crate::cli::exit::Health;
 
 pub(super) fn write(out: &mut dyn Write, report: &UndoReport, view: &View) -> io::Result<Health> {
     let UndoReport { from, to, dry_run, undone, partitions, .. } = report;
-    blockers::write(out, &report.blockers, to, view)?;
     let mut warnings = Vec::new();
     for (topic, texts) in &report.warnings {
         warnings.extend(texts.iter().map(|it| Finding::new("warning", it).topic(&**topic)));
     }
     view.findings(out, "warning: ", &warnings)?;
     show::policies(out, report.policies.iter(), view)?;
+    view.fit(out, |out, view| blockers::write(out, &report.blockers, to, view))?;
     let count = counted(partitions.len(), "partition");
     match (undone, dry_run) {
         (false, _) => return writeln!(out, "NOT UNDONE").map(|()| Health::Unhealthy),

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::judge::{Outcome, ok, unknown, warning};
+use super::judge::{Outcome, checked, failed, ok, unknown, warning};
 use crate::partition::root;
 use crate::pulsar::client::admin::{AdminError, namespace_path};
-use crate::pulsar::client::finding::{Checked, Grade};
+use crate::pulsar::client::finding::Checked;
 use crate::pulsar::remote::{OTHER_ADMIN, PARTITION, PulsarRemote, RESERVED_NAME};
 
 impl PulsarRemote {
@@ -15,7 +15,7 @@ impl PulsarRemote {
         let path = format!("{}/encryptionRequired", namespace_path(topic));
         let is_required = self.cluster.admin().get(&path).await.ok()? == true;
         let detail = "the remote's namespace has encryptionRequired, which refuses replicators; set it only after the migration";
-        is_required.then(|| Checked::new(Some(topic), "produce", (Grade::Failed, detail.into())))
+        is_required.then(|| checked(Some(topic), "produce", failed(detail)))
     }
 
     /// Checks whether the role may create the topic with so many partitions, or raise its count.
@@ -29,25 +29,18 @@ impl PulsarRemote {
         // Pulsar asks for a tenant administrator for both.
         let path = format!("{}/autoTopicCreation", namespace_path(topic));
         let outcome = match self.cluster.admin().get(&path).await {
-            _ if partitions > 0 && root(topic).contains(PARTITION) => {
-                (Grade::Failed, RESERVED_NAME.into())
-            }
-            _ if self.is_known_only_to_admin(root(topic)).await => {
-                (Grade::Failed, OTHER_ADMIN.into())
-            }
+            _ if partitions > 0 && root(topic).contains(PARTITION) => failed(RESERVED_NAME),
+            _ if self.is_known_only_to_admin(root(topic)).await => failed(OTHER_ADMIN),
             Err(error) if error.is_denial() && partitions == 0 => warning(
                 "the role may not create the topic, so the broker must create it automatically",
             ),
-            Err(error) if error.is_denial() => (
-                Grade::Failed,
-                format!(
-                    "the role may not create topics; create it with {partitions} partitions, or make the role an administrator of the tenant"
-                ),
-            ),
+            Err(error) if error.is_denial() => failed(format!(
+                "the role may not create topics; create it with {partitions} partitions, or make the role an administrator of the tenant"
+            )),
             Ok(_) => self.judge_room(topic, planned).await.unwrap_or_else(unknown),
-            Err(error) => (Grade::Failed, format!("cannot create the topic: {error}")),
+            Err(error) => failed(format!("cannot create the topic: {error}")),
         };
-        Checked::new(Some(topic), "partitions", outcome)
+        checked(Some(topic), "partitions", outcome)
     }
 
     async fn is_known_only_to_admin(&self, topic: &str) -> bool {
@@ -75,13 +68,10 @@ impl PulsarRemote {
             .count() as u64;
         let here = planned.iter().filter(|it| namespace_path(it.0) == namespace);
         let needed: u64 = here.map(|it| u64::from(*it.1).max(1)).sum();
-        let grade = if others + needed > limit { Grade::Failed } else { Grade::Warning };
-        Ok((
-            grade,
-            format!(
-                "the remote's namespace has {others} topics, and maxTopicsPerNamespace is {limit}; it \
+        let grade = if others + needed > limit { failed } else { warning };
+        Ok(grade(format!(
+            "the remote's namespace has {others} topics, and maxTopicsPerNamespace is {limit}; it \
              needs room for {needed} more, one for each partition that is copied"
-            ),
-        ))
+        )))
     }
 }

@@ -1,6 +1,6 @@
 //! What changes for the applications although every policy is copied.
 
-use super::judge::{ok, unknown, warning};
+use super::judge::{DEFAULTS, checked, ok, unknown, unseen, warning};
 use crate::pulsar::client::admin::{AdminError, BATCH_INDEX_ACKS, BrokerSettings, found};
 use crate::pulsar::client::error::one_line;
 use crate::pulsar::client::finding::Checked;
@@ -46,7 +46,8 @@ impl PulsarRemote {
         );
         let outcome = match settings.map(|(ours, theirs)| differences(&ours, &theirs)) {
             Err(error) => unknown(error),
-            Ok(None) => warning(
+            Ok(None) => unseen(
+                DEFAULTS,
                 "the brokers' defaults, such as deduplication, the TTL, the quota and batch-index \
                  acknowledgements, were not compared, because only a superuser may read them",
             ),
@@ -56,7 +57,7 @@ impl PulsarRemote {
                 found.join("; ")
             )),
         };
-        Checked::new(None, "broker-defaults", outcome)
+        checked(None, "broker-defaults", outcome)
     }
 
     /// Compares the next message IDs of a topic, and of its original `source_topic`.
@@ -76,7 +77,7 @@ impl PulsarRemote {
             ),
             Err(error) => warning(format!("cannot compare the ledger IDs: {error}")),
         };
-        Checked::new(Some(topic), "message-ids", outcome)
+        checked(Some(topic), "message-ids", outcome)
     }
 
     async fn has_lower_ids(

@@ -3,9 +3,22 @@
 use crate::pulsar::client::admin::{
     AdminError, DispatchRate, Inactivity, Policy, Quota, Quotas, Retention, TopicStats,
 };
-use crate::pulsar::client::finding::Grade;
+use crate::pulsar::client::finding::{Checked, Grade};
 
-pub(super) type Outcome = (Grade, String);
+pub(super) const DEFAULTS: &str =
+    "the brokers' defaults, such as the TTL, the backlog quota and deduplication";
+
+/// The fields of a [`Checked`] that a judge decides.
+pub(super) struct Outcome {
+    grade: Grade,
+    detail: String,
+    unseen: Option<&'static str>,
+}
+
+pub(super) fn checked(topic: Option<&str>, aspect: &str, outcome: Outcome) -> Checked {
+    let Outcome { grade, detail, unseen } = outcome;
+    Checked { unseen: unseen.map(Into::into), ..Checked::new(topic, aspect, (grade, detail)) }
+}
 
 /// Grades a policy, or warns that it could not be read.
 pub(super) fn grade<T>(
@@ -118,7 +131,8 @@ pub(super) fn remote_inactivity(policy: Policy<Inactivity>) -> Outcome {
              deleteWhileInactive"
         )),
         Some(_) => ok("the remote does not delete inactive topics"),
-        None => warning(
+        None => unseen(
+            DEFAULTS,
             "the namespace has no policy, and by default brokers delete an inactive topic that \
              has no subscription and no retention",
         ),
@@ -126,23 +140,34 @@ pub(super) fn remote_inactivity(policy: Policy<Inactivity>) -> Outcome {
 }
 
 fn hidden_default(policy: &str, setting: &str) -> Outcome {
-    warning(format!(
+    let detail = format!(
         "the namespace has no {policy}, and the brokers' default is unknown; check {setting}"
-    ))
+    );
+    unseen(DEFAULTS, detail)
 }
 
 pub(super) fn unknown(error: AdminError) -> Outcome {
-    let grade = match &error {
-        AdminError::Rejected(rejection) if rejection.is_failed_login() => Grade::Failed,
-        _ => Grade::Warning,
-    };
-    (grade, format!("cannot read the policy: {error}"))
+    let detail = format!("cannot read the policy: {error}");
+    match &error {
+        AdminError::Rejected(rejection) if rejection.is_failed_login() => failed(detail),
+        _ if error.is_denial() => unseen("some policies", detail),
+        _ => warning(detail),
+    }
 }
 
 pub(super) fn ok(detail: impl Into<String>) -> Outcome {
-    (Grade::Ok, detail.into())
+    Outcome { grade: Grade::Ok, detail: detail.into(), unseen: None }
 }
 
 pub(super) fn warning(detail: impl Into<String>) -> Outcome {
-    (Grade::Warning, detail.into())
+    Outcome { grade: Grade::Warning, ..ok(detail) }
+}
+
+/// A warning only because the role cannot see `what`.
+pub(super) fn unseen(what: &'static str, detail: impl Into<String>) -> Outcome {
+    Outcome { unseen: Some(what), ..warning(detail) }
+}
+
+pub(super) fn failed(detail: impl Into<String>) -> Outcome {
+    Outcome { grade: Grade::Failed, ..ok(detail) }
 }

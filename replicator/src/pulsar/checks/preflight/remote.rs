@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use super::judge::{self, Outcome, grade, ok, unknown, warning};
+use super::judge::{self, DEFAULTS, Outcome, checked, failed, grade, ok, unknown, unseen, warning};
 use crate::partition::root;
 use crate::pulsar::client::admin::{AdminError, EffectivePolicies, Policy, Quotas, namespace_path};
 use crate::pulsar::client::consumer::Subscribe;
 use crate::pulsar::client::error::one_line;
-use crate::pulsar::client::finding::{Checked, Grade};
+use crate::pulsar::client::finding::Checked;
 use crate::pulsar::failover::Subscriptions;
 use crate::pulsar::read::subscription::Subscriber;
 use crate::pulsar::wire::{MessageId, ServerError};
@@ -59,14 +59,14 @@ impl PulsarRemote {
     #[doc(hidden)]
     pub async fn check_inactivity(&self, topic: &str) -> Checked {
         let outcome = grade(self.policies(topic).inactivity().await, judge::remote_inactivity);
-        Checked::new(Some(topic), "inactive-topics", outcome)
+        checked(Some(topic), "inactive-topics", outcome)
     }
 
     /// Checks whether the remote keeps the copies that no subscription needs.
     #[doc(hidden)]
     pub async fn check_retention(&self, topic: &str) -> Checked {
         let outcome = grade(self.policies(topic).retention().await, judge::remote_retention);
-        Checked::new(Some(topic), "retention", outcome)
+        checked(Some(topic), "retention", outcome)
     }
 
     /// Checks whether a seek by time finds a copy, which is older than its ledger. `None` if the brokers
@@ -76,24 +76,26 @@ impl PulsarRemote {
         const SKEW: &str = "managedLedgerCursorResetLedgerCloseTimestampMaxClockSkewMillis";
         let settings = match self.cluster.admin().required().ok()?.broker_settings().await {
             Ok(settings) => settings,
-            Err(error) => return Some(Checked::new(None, "seek-by-time", unknown(error))),
+            Err(error) => return Some(checked(None, "seek-by-time", unknown(error))),
         };
+        let risk = format!(
+            "a seek by time at the remote can stop too early among the copies, and repeat them; if \
+             applications seek, set {SKEW}=-1 there"
+        );
         let outcome = match settings.number(SKEW) {
-            None if !settings.is_hidden() => return None,
+            None if settings.is_hidden() => unseen("whether a seek by time finds the copies", risk),
+            None => return None,
             Some(..0) => ok("a seek by time searches all ledgers"),
-            _ => warning(format!(
-                "a seek by time at the remote can stop too early among the copies, and repeat them; if \
-                 applications seek, set {SKEW}=-1 there"
-            )),
+            Some(_) => warning(risk),
         };
-        Some(Checked::new(None, "seek-by-time", outcome))
+        Some(checked(None, "seek-by-time", outcome))
     }
 
     /// Checks whether the remote expires copies, which keep their publish time.
     #[doc(hidden)]
     pub async fn check_ttl(&self, topic: &str) -> Checked {
         let outcome = grade(self.policies(topic).ttl_seconds().await, judge::remote_ttl);
-        Checked::new(Some(topic), "ttl", outcome)
+        checked(Some(topic), "ttl", outcome)
     }
 
     /// Warns if the source accepts larger messages than the remote's brokers, or than a topic's own
@@ -116,8 +118,7 @@ impl PulsarRemote {
             "maxMessageSize is {ours} bytes at the source and {theirs} at the remote, so a large \
              message or chunk can block its topic; raise it to {needed} at the remote"
         );
-        (theirs < needed)
-            .then(|| Checked::new(topics.map(|it| it.1), "message-size", warning(detail)))
+        (theirs < needed).then(|| checked(topics.map(|it| it.1), "message-size", warning(detail)))
     }
 
     /// Warns if the remote rejects messages with a long delivery delay.
@@ -128,7 +129,7 @@ impl PulsarRemote {
             "the remote rejects a message that is delayed by more than {limit_ms} ms, which blocks \
              the topic; set maxDeliveryDelayInMillis there only after the migration"
         );
-        Some(Checked::new(Some(topic), "delivery-delay", warning(detail)))
+        Some(checked(Some(topic), "delivery-delay", warning(detail)))
     }
 
     /// Checks whether the remote limits the backlog that the copies make.
@@ -137,7 +138,7 @@ impl PulsarRemote {
         let stats = self.cluster.admin().stats(topic).await.ok();
         let outcome =
             grade(self.policies(topic).quotas().await, |it| judge::quotas(it, stats.as_ref()));
-        Checked::new(Some(topic), "backlog-quota", outcome)
+        checked(Some(topic), "backlog-quota", outcome)
     }
 
     /// Checks whether the remote takes the source's subscriptions, beside georepl's reader.
@@ -150,7 +151,7 @@ impl PulsarRemote {
             }
             Err(error) => warning(format!("--subscriptions would fail: {error}")),
         };
-        Checked::new(Some(topic), "subscriptions", outcome)
+        checked(Some(topic), "subscriptions", outcome)
     }
 
     async fn judge_subscriptions(&self, topic: &str, count: u64) -> Result<Outcome, AdminError> {
@@ -191,13 +192,14 @@ impl PulsarRemote {
                 "the compatibility strategy is {here} at the source and {there} at the remote, which \
                  may reject a version; give both the same"
             )),
-            Ok(_) => warning(
+            Ok(_) => unseen(
+                DEFAULTS,
                 "a role cannot see its brokers' compatibility strategy, so the remote may reject a \
                  version; give both namespaces the same",
             ),
             Err(error) => unknown(error),
         };
-        Checked::new(Some(topic), "schema", outcome)
+        checked(Some(topic), "schema", outcome)
     }
 
     fn policies<'a>(&'a self, topic: &'a str) -> EffectivePolicies<'a> {
@@ -237,18 +239,23 @@ pub async fn check_listed_name(remote: &PulsarRemote) -> Option<Checked> {
             let detail = format!(
                 "the remote knows no cluster {name}, only {known}; end its address with #NAME for its own name"
             );
-            (Grade::Failed, detail)
+            failed(detail)
         }
+        Err(error) if error.is_denial() => unseen(
+            "the remote's cluster name",
+            format!("the first copy verifies the name: {error}"),
+        ),
         Err(error) => unknown(error),
     };
-    Some(Checked::new(None, "name", outcome))
+    Some(checked(None, "name", outcome))
 }
 
 /// Checks the retention that the remote has once it has got the source's.
 pub async fn check_copied_retention(source: &PulsarSource, topic: &str) -> Checked {
     let retention = source.admin().policies(topic).retention().await;
-    let (grade, detail) = grade(retention, judge::remote_retention);
-    Checked::new(Some(topic), "retention", (grade, format!("with the source's policy, {detail}")))
+    let mut finding = checked(Some(topic), "retention", grade(retention, judge::remote_retention));
+    finding.detail.insert_str(0, "with the source's policy, ");
+    finding
 }
 
 /// Whether the remote's policy is readable, and lets any subscription keep an inactive topic.

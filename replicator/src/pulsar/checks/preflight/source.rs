@@ -1,8 +1,8 @@
 //! Finds the policies that would stop a replication from a Pulsar source, or lose its backlog.
 
-use super::judge::{self, grade, ok, warning};
+use super::judge::{self, checked, failed, grade, ok, warning};
 use super::{ATTEMPTS_MAX, RETRY_DELAY};
-use crate::pulsar::client::finding::{Checked, Grade};
+use crate::pulsar::client::finding::Checked;
 use crate::pulsar::failover::Subscriptions;
 use crate::pulsar::read::reader::Reader;
 use crate::pulsar::read::subscription::{READER, Subscriber};
@@ -12,9 +12,9 @@ use crate::pulsar::wire::{MessageId, ServerError};
 impl PulsarSource {
     /// Checks the permissions and the policies of a topic or a partition. It creates nothing.
     pub async fn check(&self, topic: &str) -> Vec<Checked> {
-        let checked = |aspect, outcome| Checked::new(Some(topic), aspect, outcome);
+        let checked = |aspect, outcome| checked(Some(topic), aspect, outcome);
         if let Err(error) = Box::pin(self.rehearse(topic)).await {
-            return vec![checked("source-access", (Grade::Failed, error.to_string()))];
+            return vec![checked("source-access", failed(error.to_string()))];
         }
         let mut findings =
             vec![checked("source-access", ok("the role can read the topic and its stats"))];
@@ -54,17 +54,15 @@ impl PulsarSource {
             .err()?;
         let anchors = self.inspect(topic).await.ok()?.anchors;
         // Without the remote's name, an existing anchor may be its own.
-        let grade =
-            if remote.is_some() || anchors.is_empty() { Grade::Failed } else { Grade::Warning };
-        Some(Checked::new(Some(topic), "source-anchor", (grade, error.to_string())))
+        let grade = if remote.is_some() || anchors.is_empty() { failed } else { warning };
+        Some(checked(Some(topic), "source-anchor", grade(error.to_string())))
     }
 
     /// Checks the source's name, where the role may read it.
     #[doc(hidden)]
     pub async fn check_name(&self, remote: Option<&str>) -> Vec<Checked> {
-        let failed =
-            self.verify_name(remote).await.err().map(|error| (Grade::Failed, error.to_string()));
-        failed.map(|outcome| Checked::new(None, "source-name", outcome)).into_iter().collect()
+        let error = self.verify_name(remote).await.err();
+        Vec::from_iter(error.map(|error| checked(None, "source-name", failed(error.to_string()))))
     }
 
     /// Connects as many consumers as a replication does, and of the same type.
