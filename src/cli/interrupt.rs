@@ -25,12 +25,23 @@ impl Interrupt {
                     _ = terminate.recv() => {}
                 }
                 if sender.send_replace(true) {
+                    crate::terminal::restore_echo();
                     std::process::exit(128 + 2);
                 }
                 say("shutting down; a second signal exits immediately");
             }
         });
         Ok(Self(receiver))
+    }
+
+    /// One that no signal sets, and the function that does.
+    pub(crate) fn manual() -> (Self, impl FnOnce()) {
+        let (sender, receiver) = watch::channel(false);
+        (Self(receiver), move || _ = sender.send_replace(true))
+    }
+
+    pub(crate) fn is_set(&self) -> bool {
+        *self.0.borrow()
     }
 
     /// Resolves once per handle, after the first signal. Cancel-safe.

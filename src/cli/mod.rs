@@ -43,6 +43,10 @@ pub(crate) async fn run() -> ExitCode {
                  georepl_replicator::pulsar::failover=warn,\
                  georepl_replicator::pulsar::source::bookies=warn"
             }
+            // The cut-over's report has the notices about policies.
+            Command::OnRegion(RegionCommand::Migrate(_)) => {
+                "georepl::manager::losses=warn,georepl_replicator::pulsar::source::bookies=warn"
+            }
             Command::OnRegion(RegionCommand::Replicate(_)) => {
                 "georepl::manager::notices::backup=warn,\
                  georepl_replicator::pulsar::source::bookies=warn"

@@ -69,6 +69,7 @@ async fn cut_over(
     (options.forward, options.full, options.terminate) = (forward, full, terminate);
     options.rehearse = live.rehearse;
     options.wait = live.wait;
+    options.history = live.history;
     options.stopped = live.declares_stop.then_some(stopped);
     options.timeout = live.timeout;
     options.consumers_only = live.consumers_only;

@@ -384,6 +384,9 @@ pub(crate) struct LiveFlags {
     /// The client sends a [`Declaration`]. A Pulsar source has no other owner process that could ignore this.
     #[serde(default)]
     pub(crate) declares_stop: bool,
+    /// Missing history blocks.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) history: bool,
 }
 
 /// What the operator says of the applications, once a cut-over is ready.

@@ -50,6 +50,9 @@ pub struct Progress {
     pub why: String,
     /// Whether it has been retrying for several seconds.
     pub retrying: bool,
+    /// Whether an operator has to act, at the source or at the remote.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub needs_operator: bool,
     /// The last failure. A successful restart clears it.
     pub failed: Option<String>,
     /// For a Pulsar source, the [`Snapshot::reason`] for which no replicator runs.

@@ -63,6 +63,8 @@ pub struct CutoverProgress {
     pub connections: usize,
     /// What has gone wrong since `ready`, until a later pass succeeds.
     pub problem: Option<String>,
+    /// The risks that the preparation has found, each with its topics. They are set with `ready`.
+    pub warnings: Vec<String>,
     /// It is set just before `ready`, unless the source has failed to respond.
     pub estimate: Option<DowntimeEstimate>,
 }

@@ -19,7 +19,8 @@ use crate::manager::{Remote, Retries};
 use crate::source::RunOptions;
 use crate::source::pulsar::{forget_switch, namespaces};
 
-const MOVE_BACK: &str = "the remote has been used, so move back: run replicate and then cutover, each with --from and --to swapped";
+const MOVE_BACK: &str =
+    "the remote has been used, so move back: run georepl migrate with --from and --to swapped";
 
 /// `docs/reference/reports.md` describes its JSON.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -208,7 +209,7 @@ impl Undo<'_> {
         let mut warnings = Vec::from_iter(plan.others.iter().map(other_stage));
         let next = match anchor {
             None => Some(
-                "it was cleaned up, so the next replicate reports a gap; accept that to continue after the copies",
+                "it was cleaned up, so the next replication may report a gap; accept that to continue after the copies",
             ),
             Some(anchor) => anchor
                 .owner

@@ -96,14 +96,14 @@ pub(crate) struct CutoverArgs {
 }
 
 /// An unset variable would give a command that stops nothing, and exits with 0.
-fn shell_command(text: &str) -> Result<String, &'static str> {
+pub(super) fn shell_command(text: &str) -> Result<String, &'static str> {
     match text.trim() {
         "" => Err("it is empty; give the command that stops the applications"),
         _ => Ok(text.into()),
     }
 }
 
-fn reason() -> impl TypedValueParser<Value = BlockerReason> {
+pub(super) fn reason() -> impl TypedValueParser<Value = BlockerReason> {
     PossibleValuesParser::new(BlockerReason::ALL.iter().map(|it| it.name()))
         .try_map(|name| serde_json::from_value(name.into()))
 }

@@ -10,7 +10,17 @@ use super::names::source_flag;
 const GROUPS: [(&str, &[&str]); 7] = [
     (
         "Replication",
-        &["check", "replicate", "verify", "cutover", "failover", "pause", "resume", "remote"],
+        &[
+            "migrate",
+            "check",
+            "replicate",
+            "verify",
+            "cutover",
+            "failover",
+            "pause",
+            "resume",
+            "remote",
+        ],
     ),
     ("Daemon", &["run", "reload", "serve"]),
     ("Diagnosis", &["status", "why", "stats-internal"]),

@@ -7,6 +7,7 @@ mod demo;
 mod failover;
 mod help;
 mod ledger;
+mod migrate;
 mod names;
 mod peer;
 mod quarantine;
@@ -30,6 +31,7 @@ pub(crate) use self::demo::{Damage, DemoArgs, FarSide, Side};
 pub(crate) use self::failover::FailoverArgs;
 pub(crate) use self::help::command;
 pub(crate) use self::ledger::{EntryForm, LedgerCommand};
+pub(crate) use self::migrate::MigrateArgs;
 pub(crate) use self::names::expand;
 pub(crate) use self::peer::ListenArgs;
 pub(crate) use self::quarantine::{QuarantineCommand, QuarantinedEntry};
@@ -83,9 +85,10 @@ a directory only while no process owns it; georepl status shows the owner. RUST_
 logging.
 
 With --config FILE or GEOREPL_CONFIG, the region is that of a daemon's configuration, and --to takes
-the name of one of its remotes. check, status, verify, cutover, failover and remote remove then default
-to the rules' topics, and to the remote if there is only one. GEOREPL_REGION also sets the region. A
-command that selects no topics takes the patterns in GEOREPL_MATCH and GEOREPL_EXCEPT, one per line.
+the name of one of its remotes. migrate, check, status, verify, cutover, failover and remote remove
+then default to the rules' topics, and to the remote if there is only one. GEOREPL_REGION also sets
+the region. A command that selects no topics takes the patterns in GEOREPL_MATCH and GEOREPL_EXCEPT,
+one per line.
 
 Examples:
   seq 1000 | georepl publish --region data/west orders

@@ -5,6 +5,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use clap::Command;
+use georepl::__private::Carry;
 use georepl::manager::Rename;
 use georepl::{Error, Region};
 
@@ -54,6 +55,23 @@ impl Flags {
         if !self.has(flag) {
             self.0.insert(0, flag.into());
         }
+    }
+
+    /// Adds the flags with which a command carries what the plan of a Pulsar source does.
+    fn carry(&mut self, command: &str, plan: &Plan) {
+        let Carry { policies, permissions, shared_namespaces, .. } = &plan.carry;
+        let flags: &[_] = match command {
+            "check" | "cutover" if *policies => {
+                &[("--policies", true), ("--permissions", *permissions)]
+            }
+            "migrate" => &[
+                ("--no-permissions", *policies && !permissions),
+                ("--forward", plan.rules.iter().any(|rule| rule.forward)),
+            ],
+            _ => return,
+        };
+        flags.iter().filter(|(_, is_set)| *is_set).for_each(|(flag, _)| self.set(flag));
+        shared_namespaces.iter().for_each(|name| self.add("--shared-namespace", name));
     }
 
     fn add(&mut self, flag: &str, value: impl AsRef<OsStr>) {
@@ -124,7 +142,8 @@ fn fill(command: &Command, flags: &mut Flags) -> Result<(), Error> {
         Some((_, given)) => file.has_source(given),
         None => !is_complete && region.is_none(),
     });
-    if let (Some(file), None, "check" | "verify" | "cutover") = (own_file, &to, command.get_name())
+    if let (Some(file), None, "check" | "verify" | "cutover" | "migrate") =
+        (own_file, &to, command.get_name())
         && let Some((only, plan)) = file.only_plan()?
         && !(command.get_name() == "check" && matches!(plan.to, Remote::Region(_)))
     {
@@ -200,7 +219,7 @@ impl File {
     fn read(path: PathBuf, command: &str) -> Result<Self, Error> {
         let salvaged = Salvaged::read(&path)?;
         // It does not need the daemon, and a mistyped key would change what it sends.
-        if command == "replicate" {
+        if matches!(command, "replicate" | "migrate") {
             Config::read(&path)?;
         }
         // The daemon must learn of a failed reload, for its log and its metric.
@@ -238,7 +257,7 @@ impl File {
             // A region's report has all its topics.
             "status" | "why" if is_pulsar => (true, Damage::Tables),
             "check" | "verify" => (!flags.has("--to"), Damage::Tables),
-            "cutover" => (false, Damage::Exceptions),
+            "cutover" | "migrate" => (false, Damage::Exceptions),
             "remove" => {
                 remote = given.values("remote").pop();
                 if remote.is_none()
@@ -257,18 +276,8 @@ impl File {
         let plans =
             config.plans().filter(|(name, _)| is_for_all || remote.as_deref() == Some(name));
         let plans = Vec::from_iter(plans.map(|(_, plan)| plan));
-        if let ([plan], false, "check" | "cutover") = (&plans[..], is_for_all, command.get_name())
-            && is_pulsar
-            && plan.carry.policies
-        {
-            flags.set("--policies");
-            if plan.carry.permissions {
-                flags.set("--permissions");
-            }
-            plan.carry
-                .shared_namespaces
-                .iter()
-                .for_each(|name| flags.add("--shared-namespace", name));
+        if let ([plan], false, true) = (&plans[..], is_for_all, is_pulsar) {
+            flags.carry(command.get_name(), plan);
         }
         flags.0.splice(
             ..0,

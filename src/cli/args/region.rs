@@ -14,6 +14,7 @@ use super::common::{
 use super::cutover::{self, CutoverArgs};
 use super::failover::{self, FailoverArgs};
 use super::ledger::LedgerCommand;
+use super::migrate::{self, MigrateArgs};
 use super::peer::{self, ListenArgs};
 use super::quarantine::QuarantineCommand;
 use super::reading::BookieArgs;
@@ -129,6 +130,15 @@ Pulsar address.")]
     /// replication, not restored or forwarded entries.
     #[command(after_help = verify::EXAMPLES)]
     Verify(VerifyArgs),
+    /// Move topics from one Pulsar cluster to another, from the check to GO (exit 0) or NO-GO (exit 1).
+    ///
+    /// It checks both clusters, copies the topics with their schemas, policies, grants and subscriptions, and follows
+    /// them. At "ready", stop the applications and press Enter. After GO, start them on the remote.
+    ///
+    /// It can be interrupted and run again on any machine, also beside a daemon. Swap the clusters to move back.
+    /// check, replicate and cutover are its steps, for stages and scripts.
+    #[command(after_help = migrate::EXAMPLES)]
+    Migrate(MigrateArgs),
     /// Finish a Pulsar migration, and answer GO (exit 0) or NO-GO (exit 1).
     ///
     /// Start it with --wait --confirm, or after the applications have stopped, with or without a running

@@ -1,11 +1,13 @@
 //! The client's end of a control connection.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::OptionFuture;
 use georepl::Absent;
 use indicatif::{ProgressBar, ProgressStyle};
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::sync::oneshot;
@@ -175,7 +177,7 @@ impl Connection {
                 response = next_response(&self.location, &mut self.inbox) => match response {
                     Ok(Response::Progress(progress)) if progress["notes"].is_array() => {
                         let notes = progress["notes"].as_array().into_iter().flatten();
-                        notes.filter_map(Value::as_str).for_each(crate::control::say);
+                        notes.filter_map(Value::as_str).for_each(say_once);
                     }
                     response => return response,
                 },
@@ -186,6 +188,14 @@ impl Connection {
                 }
             }
         }
+    }
+}
+
+/// Each request of `migrate` has the same notes.
+fn say_once(note: &str) {
+    static SAID: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    if SAID.lock().insert(note.into()) {
+        crate::control::say(note);
     }
 }
 

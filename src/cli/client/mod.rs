@@ -9,6 +9,7 @@ mod failover;
 mod input;
 mod layout;
 mod ledger;
+mod migrate;
 mod monitored;
 mod next;
 mod progress_log;
@@ -54,6 +55,7 @@ pub(crate) async fn run(command: RegionCommand, interrupt: Interrupt) -> Result<
         On::Replicate(args) => replicate::run(args, interrupt).await,
         On::Check(args) => check::run(args, interrupt).await,
         On::Cutover(args) => cutover::run(args, interrupt).await,
+        On::Migrate(args) => Box::pin(migrate::run(args, interrupt)).await,
         On::Failover(args) => Box::pin(failover::run(args, interrupt)).await,
         On::Reload(args) => reload::run(args, interrupt).await,
         On::Status { at, watch, topics, matching, verbose, output } => {

@@ -131,13 +131,14 @@ impl State {
         let found = self.assess(link);
         let is_running = matches!(self.phase, Phase::Running(..));
         let why = if is_running { found.explanation() } else { found.detail };
-        let Assessment { state, backlog, mut finding, .. } = found;
+        let Assessment { state, backlog, needs_operator, mut finding, .. } = found;
         let own = |finding: &Finding| finding.clone().topic(topic).remote(remote);
         let text = |finding: &Finding| own(finding).text(self.address.as_deref());
         let gap = self.last.gap.as_ref().map(|gap| own(&gap.finding));
         let mut progress = Progress {
             backlog: backlog.unwrap_or(0),
             backlog_unknown: backlog.is_none(),
+            needs_operator,
             why,
             read_back_problem: self.last.read_back_problem.clone(),
             gap: gap.as_ref().map(text),

@@ -10,18 +10,23 @@ use tokio::time::{Instant, sleep};
 use super::super::found::Found;
 use super::super::machine::{Event, Machine};
 use super::super::mode::Phase;
+use super::super::verdict::decide;
 use super::run::Run;
 use crate::admin::CONCURRENT_TOPICS;
-use crate::finding::group;
+use crate::finding::{Finding, group};
 
 const PASS_DELAY_MIN: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const SHOWN_CLIENTS: usize = 10;
+const SHOWN_WARNINGS: usize = 20;
 
 impl Run<'_> {
     /// Returns once the machine has left the phase.
     pub(super) async fn wait(&self, machine: &mut Machine<'_>) {
-        self.options.progress.send_modify(|it| it.ready = true);
+        let warnings = self.describe_warnings(&machine.found);
+        self.options
+            .progress
+            .send_modify(|progress| (progress.ready, progress.warnings) = (true, warnings));
         let mut events = stream::select_all([
             stream::repeat(()).then(|()| self.poll()).boxed(),
             stream::unfold(PASS_DELAY_MIN, |delay| self.keep_up(delay).map(Some)).boxed(),
@@ -68,6 +73,19 @@ impl Run<'_> {
         }
         self.show_clients();
         Event::Polled
+    }
+
+    /// What the role cannot see is left to the report.
+    fn describe_warnings(&self, found: &Found) -> Vec<String> {
+        let mut findings = Vec::new();
+        for facts in &found.partitions {
+            let warnings = decide(facts, self.request).evidence.warnings.into_iter();
+            findings
+                .extend(warnings.map(|text| Finding::new("warning", text).topic(&*facts.topic)));
+        }
+        let general = found.warnings.iter().filter(|text| !found.unseen.contains_key(*text));
+        findings.extend(general.map(|text| Finding::new("warning", text)));
+        group(&findings).iter().flat_map(|group| group.lines(SHOWN_WARNINGS)).collect()
     }
 
     fn show_clients(&self) {

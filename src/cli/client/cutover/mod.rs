@@ -1,15 +1,16 @@
 //! The `cutover` command.
 
 mod blockers;
-mod stop;
+pub(super) mod stop;
 pub(super) mod text;
 mod undo;
-mod waiting;
+pub(super) mod waiting;
 
 use georepl::Absent;
 use georepl::admin::Cutover;
 
 use self::stop::Stop;
+use self::waiting::Lines;
 use super::connection::{Connection, with_connection};
 use super::show;
 use super::view::View;
@@ -33,8 +34,8 @@ pub(super) async fn run(args: CutoverArgs, interrupt: Interrupt) -> Result<Healt
     let from = args.bookies.apply(from, None)?;
     let (map, run) = (Renames::from(args.map), if args.dry_run { Run::Dry } else { Run::Real });
     let leaves_subscriptions = subscriptions.iter().any(|glob| glob != "*");
-    let context = text::Context { leaves_subscriptions, renames: map.0.clone() };
-    let stop =
+    let context = text::Context { leaves_subscriptions, renames: map.0.clone(), ..<_>::default() };
+    let mut stop =
         args.stop.map(Stop::command).transpose()?.or_else(|| args.confirm.then(Stop::confirm));
     let request = CutoverRequest {
         to: to.clone(),
@@ -54,12 +55,16 @@ pub(super) async fn run(args: CutoverArgs, interrupt: Interrupt) -> Result<Healt
             timeout: args.timeout,
             consumers_only: args.consumers_only,
             declares_stop: stop.is_some(),
+            history: false,
         },
     };
     let globs = args.except.from(args.patterns);
     let command = Command::Cutover(request).matching(globs.clone());
     let exchange = async |connection: &mut Connection| match args.wait {
-        true => waiting::report(connection, stop, args.output.json).await,
+        true => {
+            waiting::report(connection, stop.as_mut(), args.output.json, &mut Lines::default())
+                .await
+        }
         false => connection.report().await,
     };
     let report =

@@ -17,10 +17,27 @@ const SHELL: &str = "/bin/sh";
 const PRESS_ENTER: &str =
     "press Enter once you have stopped the applications, or Ctrl-C to call the switch off";
 
-pub(super) enum Stop {
+pub(in crate::cli::client) enum Stop {
     /// The lines of standard input.
     Confirm(mpsc::UnboundedReceiver<String>),
     Command(String),
+}
+
+/// What has yet to declare the stop.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::cli::client) enum Awaited {
+    Enter,
+    /// The command has the terminal.
+    Command,
+}
+
+impl Awaited {
+    pub(in crate::cli::client) const fn prompt(self) -> &'static str {
+        match self {
+            Self::Enter => PRESS_ENTER,
+            Self::Command => "waiting for the stop command",
+        }
+    }
 }
 
 /// Ends a stop command that outlasts the cut-over. It could otherwise stop applications that were started again.
@@ -32,7 +49,7 @@ struct Running {
 
 impl Stop {
     /// Fails at once, instead of after the preparation, in an image without a shell.
-    pub(super) fn command(line: String) -> Result<Self, Failure> {
+    pub(in crate::cli::client) fn command(line: String) -> Result<Self, Failure> {
         if Path::new(SHELL).exists() {
             return Ok(Self::Command(line));
         }
@@ -43,7 +60,7 @@ impl Stop {
         Err(Failure::new(Exit::Usage, cause))
     }
 
-    pub(super) fn confirm() -> Self {
+    pub(in crate::cli::client) fn confirm() -> Self {
         let (sender, lines) = mpsc::unbounded_channel();
         // A blocking task would keep the runtime from shutting down.
         thread::spawn(move || {
@@ -54,21 +71,16 @@ impl Stop {
         Self::Confirm(lines)
     }
 
-    pub(super) const fn prompt(&self) -> &'static str {
+    pub(super) const fn awaited(&self) -> Awaited {
         match self {
-            Self::Confirm(_) => PRESS_ENTER,
-            Self::Command(_) => "waiting for the stop command",
+            Self::Confirm(_) => Awaited::Enter,
+            Self::Command(_) => Awaited::Command,
         }
     }
 
     /// Call it just before "ready" is printed.
-    pub(super) fn declaration(mut self) -> impl Future<Output = Declaration> {
-        // People press Enter while they wait.
-        if let Self::Confirm(lines) = &mut self
-            && io::stdin().is_terminal()
-        {
-            while lines.try_recv().is_ok() {}
-        }
+    pub(in crate::cli::client) fn declaration(&mut self) -> impl Future<Output = Declaration> {
+        self.discard_typed();
         async {
             match self.wait().await {
                 Ok(()) => Declaration::Stopped,
@@ -80,9 +92,31 @@ impl Stop {
         }
     }
 
-    async fn wait(self) -> Result<(), String> {
+    /// Waits for the next line at the terminal. Returns false at the end of the input.
+    pub(in crate::cli::client) async fn next_line(&mut self) -> bool {
+        self.discard_typed();
+        if let Self::Confirm(lines) = self {
+            return lines.recv().await.is_some();
+        }
+        // The stop command may ask for a password later, so the thread reads only this line.
+        let _ = rustix::termios::tcflush(io::stdin(), rustix::termios::QueueSelector::IFlush);
+        let (sender, line) = oneshot::channel();
+        thread::spawn(move || sender.send(read_line()));
+        line.await.is_ok_and(|line| line.is_some())
+    }
+
+    /// People press Enter while they wait.
+    fn discard_typed(&mut self) {
+        if let Self::Confirm(lines) = self
+            && io::stdin().is_terminal()
+        {
+            while lines.try_recv().is_ok() {}
+        }
+    }
+
+    async fn wait(&mut self) -> Result<(), String> {
         match self {
-            Self::Confirm(mut lines) => {
+            Self::Confirm(lines) => {
                 while let Some(line) = lines.recv().await {
                     if ["", "y", "yes"].contains(&&*line.trim().to_lowercase()) {
                         return Ok(());
@@ -92,7 +126,7 @@ impl Stop {
                 Err("the input has ended without a confirmation; in a script, use --stop COMMAND"
                     .into())
             }
-            Self::Command(line) => match run(&line).await {
+            Self::Command(line) => match run(line).await {
                 Ok(status) if status.success() => Ok(()),
                 Ok(status) => Err(format!(
                     "the stop command has failed ({status}); check which applications still run"

@@ -20,6 +20,12 @@ pub(in crate::cli::client) struct Context {
     pub(in crate::cli::client) leaves_subscriptions: bool,
     /// The values of `--map`.
     pub(in crate::cli::client) renames: Vec<String>,
+    /// The warnings that the command has printed already, each after its topics.
+    pub(in crate::cli::client) shown: Vec<String>,
+    /// It has also said what the role cannot see.
+    pub(in crate::cli::client) has_checked: bool,
+    /// After NO-GO, the command offers another attempt.
+    pub(in crate::cli::client) retries: bool,
 }
 
 pub(in crate::cli::client) fn write(
@@ -28,7 +34,7 @@ pub(in crate::cli::client) fn write(
     view: &View,
     context: &Context,
 ) -> io::Result<Health> {
-    warnings(out, report, view)?;
+    warnings(out, report, view, context)?;
     counts(out, report)?;
     let (answer, health) = match (report.dry_run, report.ready, report.go) {
         (true, Some(true), _) => ("READY", Health::Healthy),
@@ -44,6 +50,7 @@ pub(in crate::cli::client) fn write(
             writeln!(out, "{seconds:.1} s from the last disconnection to this answer")?;
         }
         match (health, report.dry_run, report.ready) {
+            (Health::Unhealthy, ..) if context.retries => {}
             (Health::Unhealthy, ..) => {
                 Invocation::own().write(out, "apply each remedy, and run again")?
             }
@@ -62,7 +69,12 @@ pub(in crate::cli::client) fn write(
     })
 }
 
-fn warnings(out: &mut dyn Write, report: &Cutover, view: &View) -> io::Result<()> {
+fn warnings(
+    out: &mut dyn Write,
+    report: &Cutover,
+    view: &View,
+    context: &Context,
+) -> io::Result<()> {
     use PolicyOutcome::{ClusterSpecific, Copied, Kept, Waiting};
     let warning = |text: &String| Finding::new("warning", text);
     let (mut findings, mut unseen) = (Vec::new(), Vec::new());
@@ -88,7 +100,10 @@ fn warnings(out: &mut dyn Write, report: &Cutover, view: &View) -> io::Result<()
             None => noted.push(policy),
         }
     }
-    findings.extend(View::unseen(unseen).as_ref().map(warning));
+    findings.retain(|finding| {
+        view.is_verbose || !context.shown.iter().any(|line| line.ends_with(&finding.detail))
+    });
+    findings.extend(View::unseen(unseen).filter(|_| !context.has_checked).as_ref().map(warning));
     view.findings(out, "warning: ", &findings)?;
     policies(out, noted.into_iter(), view)?;
     writeln!(out, "not carried over: {}", report.not_carried.join("; "))

@@ -12,7 +12,7 @@ use super::super::connection::{Connection, Response, Spinner};
 use super::super::layout::paragraph;
 use super::super::progress_log::ProgressLog;
 use super::super::show;
-use super::stop::Stop;
+use super::stop::{Awaited, Stop};
 use crate::control::{Failure, say};
 use crate::terminal;
 
@@ -20,53 +20,64 @@ use crate::terminal;
 const READY: &str = "ready: stop the applications";
 const LIST_INTERVAL: Duration = Duration::from_secs(3);
 
+/// Shows the operator a cut-over that waits.
+pub(in crate::cli::client) trait Display {
+    /// The applications can be stopped. That line follows.
+    fn on_ready(&mut self, state: &Value);
+
+    fn on_progress(&mut self, progress: &Value, awaited: Option<Awaited>);
+}
+
 /// Waits for the final report.
-pub(super) async fn report(
+pub(in crate::cli::client) async fn report(
     connection: &mut Connection,
-    mut stop: Option<Stop>,
+    mut stop: Option<&mut Stop>,
     is_json: bool,
+    display: &mut impl Display,
 ) -> Result<Value, Failure> {
-    let mut announcer = Announcer { is_json, ..Announcer::default() };
-    let (mut spinner, mut declaration) = (Some(Spinner::new()), Fuse::terminated());
+    let (mut declaration, mut awaited, mut was_ready) = (Fuse::terminated(), None, false);
     loop {
         let response = tokio::select! {
             response = connection.next() => response?,
             declared = &mut declaration => {
-                announcer.prompt = None;
-                spinner = Some(Spinner::new());
+                awaited = None;
                 // The next read detects a broken connection.
                 let _ = connection.outbox.send(&declared).await;
                 continue;
             }
         };
-        let progress = match response {
-            Response::Progress(progress) => progress,
+        let (state, is_done) = match response {
+            Response::Progress(progress) => (progress, false),
             Response::Data(_) => return Err(Failure::failed("unexpected data frame")),
-            Response::Done(report) => {
-                drop(spinner);
-                if stop.is_none() {
-                    announcer.announce_ready(&report);
-                }
-                return Ok(report);
-            }
+            Response::Done(report) if stop.is_some() => return Ok(report),
+            Response::Done(report) => (report, true),
         };
-        let is_ready = progress["ready"] == true && !connection.is_interrupted();
-        if let Some(stop) = stop.take_if(|_| is_ready) {
-            announcer.prompt = Some(stop.prompt());
-            declaration = stop.declaration().boxed().fuse();
-            // The operator or the stop command has the terminal.
-            spinner = None;
+        if state["ready"] == true
+            && !connection.is_interrupted()
+            && !std::mem::replace(&mut was_ready, true)
+        {
+            if let Some(stop) = stop.take() {
+                awaited = Some(stop.awaited());
+                declaration = stop.declaration().boxed().fuse();
+            }
+            display.on_ready(&state);
+            let out: &mut dyn Write = if is_json { &mut io::stderr() } else { &mut io::stdout() };
+            // The switch goes on if a script has closed the pipe.
+            let _ = terminal::above(|| writeln!(out, "{READY}"));
         }
-        spinner.iter().for_each(|spinner| spinner.show(&progress));
-        announcer.on_progress(&progress);
+        if is_done {
+            return Ok(state);
+        }
+        if state["step"].is_string() {
+            display.on_progress(&state, awaited);
+        }
     }
 }
 
-/// Prints what an operator or a script needs to know during `--wait`.
+/// Prints what changes, below a spinner if there is a terminal.
 #[derive(Default)]
-struct Announcer {
-    is_json: bool,
-    is_ready: bool,
+pub(in crate::cli::client) struct Lines {
+    spinner: Option<Spinner>,
     log: ProgressLog,
     has_problem: bool,
     /// It replaces the progress until the stop is declared.
@@ -75,18 +86,30 @@ struct Announcer {
     listed: Option<(Instant, Value)>,
 }
 
-impl Announcer {
-    fn on_progress(&mut self, progress: &Value) {
-        if progress["step"].is_string() {
-            self.announce_ready(progress);
-            self.announce_problem(progress["problem"].as_str());
-            if self.prompt.is_none() {
-                self.log.update(show::progress(progress));
-            }
-            self.list_clients(&progress["connected"]);
-        }
+impl Display for Lines {
+    fn on_ready(&mut self, state: &Value) {
+        self.log = ProgressLog::default();
+        say(describe_downtime(serde_json::from_value(state["estimate"].clone()).ok().as_ref()));
     }
 
+    fn on_progress(&mut self, progress: &Value, awaited: Option<Awaited>) {
+        let prompt = awaited.map(Awaited::prompt);
+        if std::mem::replace(&mut self.prompt, prompt).is_none() {
+            prompt.into_iter().for_each(say);
+        }
+        self.announce_problem(progress["problem"].as_str());
+        if prompt.is_some() {
+            // The operator or the stop command has the terminal.
+            self.spinner = None;
+        } else {
+            self.spinner.get_or_insert_with(Spinner::new).show(progress);
+            self.log.update(show::progress(progress));
+        }
+        self.list_clients(&progress["connected"]);
+    }
+}
+
+impl Lines {
     fn announce_problem(&mut self, problem: Option<&str>) {
         match (std::mem::replace(&mut self.has_problem, problem.is_some()), problem) {
             (false, Some(cause)) => {
@@ -116,23 +139,9 @@ impl Announcer {
             say(format_args!("no application is connected; {prompt}"));
         }
     }
-
-    fn announce_ready(&mut self, state: &Value) {
-        if self.is_ready || state["ready"] != true {
-            return;
-        }
-        self.is_ready = true;
-        self.log = ProgressLog::default();
-        let estimate = serde_json::from_value(state["estimate"].clone()).ok();
-        say(describe_downtime(estimate.as_ref()));
-        let out: &mut dyn Write = if self.is_json { &mut io::stderr() } else { &mut io::stdout() };
-        // The switch goes on if a script has closed the pipe.
-        let _ = terminal::above(|| writeln!(out, "{READY}"));
-        self.prompt.into_iter().for_each(say);
-    }
 }
 
-pub(super) fn describe_downtime(estimate: Option<&DowntimeEstimate>) -> String {
+pub(in crate::cli::client) fn describe_downtime(estimate: Option<&DowntimeEstimate>) -> String {
     let Some(DowntimeEstimate { seconds, largest_part, .. }) = estimate else {
         return "the downtime is unknown, because a request to the source has failed".into();
     };

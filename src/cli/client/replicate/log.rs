@@ -13,7 +13,7 @@ use crate::control::say;
 const STALLS_PER_MINUTE: usize = 5;
 
 #[derive(Default)]
-pub(super) struct FindingLog {
+pub(in crate::cli::client) struct FindingLog {
     /// Without `--follow`, the report has them soon enough.
     logs_gaps: bool,
     /// The command continues after a topic has failed without a retry, as when another process owns it.
@@ -33,15 +33,15 @@ struct Logged {
 }
 
 impl FindingLog {
-    pub(super) fn new(follows: bool, has_several_topics: bool) -> Self {
+    pub(in crate::cli::client) fn new(follows: bool, has_several_topics: bool) -> Self {
         Self { logs_gaps: follows, logs_failures: follows && has_several_topics, ..Self::default() }
     }
 
-    pub(super) fn is_throttled(&self) -> bool {
+    pub(in crate::cli::client) fn is_throttled(&self) -> bool {
         self.recent.len() >= STALLS_PER_MINUTE
     }
 
-    pub(super) fn update(&mut self, topics: &[Progress], scope: &Scope) {
+    pub(in crate::cli::client) fn update(&mut self, topics: &[Progress], scope: &Scope) {
         self.recent.retain(|time| time.elapsed().as_secs() < 60);
         // A terminal has the stalls in its progress line.
         let logs_stalls = !self.is_throttled() && !io::stderr().is_terminal();

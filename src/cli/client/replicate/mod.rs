@@ -1,6 +1,6 @@
 //! The client of `replicate`. It resumes with the next owner when the source's owner exits.
 
-mod log;
+pub(super) mod log;
 mod text;
 
 use std::time::SystemTime;
