@@ -1,4 +1,4 @@
-//! Runs the commands of `docs/migrate-pulsar.md` and `docs/operations/take-over.md`.
+//! Runs the commands of `docs/operations/migrate-in-steps.md` and `take-over.md`. The matrix runs those of `migrate`.
 
 use std::path::Path;
 use std::process::Command;
@@ -12,6 +12,7 @@ use crate::shell::{Background, Shell};
 
 const GUIDE: &str = concat!(
     include_str!("../../../../docs/migrate-pulsar.md"),
+    include_str!("../../../../docs/operations/migrate-in-steps.md"),
     include_str!("../../../../docs/operations/take-over.md"),
     include_str!("../../../../docs/operations/pulsar-backup.md"),
     include_str!("../../../../docs/operations/consumer-failover.md")
@@ -96,7 +97,7 @@ fn namespace_is_migrated_and_moved_back() {
     route.run(blocks::<1>("Clean up")[0]);
     assert!(route.admin(format!("stats {topic}"))["subscriptions"]["georepl.east"].is_null());
 
-    let [follow_back, switch_back, clean_up] = blocks("Move back");
+    let ([follow_back, switch_back], [_, clean_up]) = (blocks("Switch back"), blocks("Move back"));
     let following = route.follow(follow_back);
     DEFAULTS.java(format!("produce east {topic} --from 11 --count 2 --batch 2"));
     DEFAULTS.java(format!("consume east {topic} app --count 6 --leave 9"));

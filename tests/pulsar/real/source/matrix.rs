@@ -1,4 +1,4 @@
-//! Follows the guides between Pulsar's releases, with tokens and live traffic. Java applications with
+//! Runs `migrate` and the other commands of the guides between Pulsar's releases, with tokens and live traffic. Java applications with
 //! their own role count the messages. `docs/verification.md` has the table of these cases.
 
 use std::collections::BTreeMap;
@@ -11,7 +11,6 @@ use super::guide::blocks;
 use super::live::Waiting;
 use super::roles::{LTS, Role, with_tokens};
 use crate::real::Clusters;
-use crate::shell::Background;
 
 /// It moves with the producer.
 const BILLING: &str = "billing";
@@ -123,12 +122,18 @@ impl<'a> Migration<'a> {
         }
     }
 
-    fn copy(&self) -> Background {
-        self.route.run(blocks::<1>("Check")[0]);
-        let following = self.route.follow(blocks::<1>("Copy and follow")[0]);
+    /// Runs a command of the guide until it is ready.
+    fn start(&self, command: &str) -> Waiting {
+        let waiting = Waiting::start(self.route.bash(&format!("exec {command}")));
+        assert!(waiting.is_ready(), "{}", waiting.answer().1);
+        waiting
+    }
+
+    fn copy(&self) -> Waiting {
+        let migrating = self.start(blocks::<1>("Migrate")[0]);
         self.await_note("west", "through");
         self.route.until_synced();
-        following
+        migrating
     }
 
     fn rehearse(&self) {
@@ -149,16 +154,14 @@ impl<'a> Migration<'a> {
     }
 
     /// The consumers stop first, so that they leave a backlog.
-    fn switch(&mut self, command: &str, from: &str, consumers: &[&'static str]) {
-        let waiting = Waiting::start(self.route.bash(&format!("exec {command}")));
+    fn switch(&mut self, waiting: Waiting, from: &str, consumers: &[&'static str]) {
         consumers.iter().for_each(|name| self.stop_consumer(from, name));
         self.await_traffic(from);
         self.stop_producer(from);
         waiting.confirm().go();
     }
 
-    fn clean_up(&self, following: Background, command: &str, [source, remote]: [&str; 2]) {
-        following.stop();
+    fn clean_up(&self, command: &str, [source, remote]: [&str; 2]) {
         self.route.run(command);
         let stats = self.route.show(source, &self.topic, "partitioned-stats");
         assert!(
@@ -185,16 +188,16 @@ impl<'a> Migration<'a> {
     }
 
     /// Every step up to the clean-up. It leaves the consumers running in east.
-    fn move_to_east(&mut self, following: Background) {
+    fn move_to_east(&mut self, migrating: Waiting) {
         self.back_up();
         self.rehearse();
         self.move_audit_first();
-        self.switch(blocks::<1>("Switch the applications")[0], "west", &[BILLING]);
+        self.switch(migrating, "west", &[BILLING]);
         assert_eq!(self.route.show("east", &self.route.space(), "messageTTL"), 86_400);
         self.back_up();
         self.restore();
         self.start_consumer("east", BILLING);
-        self.clean_up(following, blocks::<1>("Clean up")[0], ["west", "east"]);
+        self.clean_up(blocks::<1>("Clean up")[0], ["west", "east"]);
     }
 
     /// For a west that cannot be a remote.
@@ -218,12 +221,12 @@ impl<'a> Migration<'a> {
         self.start_consumer("east", BILLING);
         self.start_consumer("east", AUDIT);
 
-        let [follow, switch, clean_up] = blocks("Move back");
-        let following = self.route.follow(follow);
+        let [migrate, clean_up] = blocks("Move back");
         self.start_producer("east");
+        let migrating = self.start(migrate);
         self.await_note("east", "through");
-        self.switch(switch, "east", &[BILLING, AUDIT]);
-        self.clean_up(following, clean_up, ["east", "west"]);
+        self.switch(migrating, "east", &[BILLING, AUDIT]);
+        self.clean_up(clean_up, ["east", "west"]);
         for name in [BILLING, AUDIT] {
             self.start_consumer("west", name);
             self.assert_exact("west", name);
@@ -248,8 +251,7 @@ fn from_3_0_to_4_0_in_one_stage() {
     let mut migration = Migration::new(&clusters, Role::TenantAdmin);
     let half_retention = r#"POST retention {"retentionTimeInMinutes":1440,"retentionSizeInMB":0}"#;
     migration.route.set("west", &migration.topic, half_retention);
-    let _following = migration.copy();
-    migration.switch(blocks::<1>("Switch the applications")[0], "west", &[BILLING, AUDIT]);
+    migration.switch(migration.copy(), "west", &[BILLING, AUDIT]);
     for name in [BILLING, AUDIT] {
         migration.start_consumer("east", name);
         migration.assert_exact("east", name);
@@ -273,7 +275,7 @@ fn from_2_10_to_4_0() {
     let mut migration = Migration::new(&clusters, Role::TenantAdmin);
     // It ships without topic policies, through which this role would see the default retention.
     let route = &migration.route;
-    let [report, _] = route.shell.run(&route.line("check", &route.all("--policies")), 0);
+    let [report, _] = route.shell.run(&route.line("check", &route.all("--policies")), 1);
     assert!(report.contains("set a retention"), "{report}");
     route.admin(format!("retain {}", route.namespace));
     migration.move_to_east(migration.copy());
@@ -287,11 +289,11 @@ fn from_2_11_to_4_2() {
     let mut migration = Migration::new(&clusters, Role::TenantAdmin);
     let (route, topic) = (&migration.route, &migration.topic);
     route.set("west", topic, "POST maxProducers 7");
-    let following = migration.copy();
+    let migrating = migration.copy();
     assert_eq!(route.show("east", topic, "maxProducers"), 7);
     route.set("west", topic, "DELETE maxProducers null");
     until("the removal", || route.show("east", topic, "maxProducers").is_null().then_some(()));
-    migration.move_to_east(following);
+    migration.move_to_east(migrating);
     migration.stay_in_east();
 }
 
