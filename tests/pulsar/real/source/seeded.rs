@@ -4,11 +4,14 @@
 //! east whatever it would receive in west. If nothing harmful was picked, they exit with 0.
 //!
 //! A direct migration ends with `cutover`. After GO, both clusters deliver the same messages in the same
-//! order, also after an unload, and a table view has the same values. Two seeds in ten leave the last copy
-//! to `cutover`. Two others then use east for a while, and move back.
+//! order, also after an unload, and a table view has the same values. Three seeds in ten leave the last copy
+//! to the switch. Two others then use east for a while, and move back.
 //!
 //! Three seeds in ten use `cutover --wait` under traffic, with further events after "ready". Most of those
 //! confirm the stop, after restarts of an application and outages of its proxy. With `GEOREPL_WAIT`, all seeds do.
+//!
+//! Five seeds in ten switch with `migrate` instead of `cutover`. If west has a retention, readers then get
+//! its history in east, and `trimmed` blocks only if they would not.
 //!
 //! Two seeds in ten go through a backup directory and a restore, and some of those through a copy of it.
 //!
@@ -96,6 +99,10 @@ struct Run<'a> {
     harm: Vec<&'static str>,
     story: Vec<String>,
     waits: bool,
+    /// It switches with `migrate`.
+    migrates: bool,
+    /// Further options of `migrate`, as its remedies ask for them.
+    accepted: String,
 }
 
 impl Site {
@@ -595,18 +602,75 @@ impl Run<'_> {
 
     /// Returns whether the answer is GO.
     fn cut_over(&mut self) -> bool {
-        let mut is_go = if std::mem::take(&mut self.waits) {
-            self.wait_under_traffic()
-        } else {
-            self.georepl("cutover")
-        };
+        let mut is_go =
+            if std::mem::take(&mut self.waits) { self.wait_under_traffic() } else { self.switch() };
+        if self.migrates && self.has_said("--shared-namespace") {
+            assert!(self.has_published_in_east(), "east has only copies");
+            self.accepted += &format!(" --shared-namespace {}", self.namespace);
+            is_go = self.switch();
+        }
+        if self.migrates && self.has_said("(trimmed)") {
+            is_go = self.restore_history();
+        }
         if let Some(table) = self.table.clone().filter(|_| self.has_said("topics compact")) {
             self.java(format!("admin {} compact {table}", NAMES[self.home]));
-            is_go = self.georepl("cutover");
+            is_go = self.switch();
         }
         self.commit();
         assert!(is_go || !self.harm.is_empty(), "a harmless cut-over is NO-GO");
         is_go
+    }
+
+    fn switch(&mut self) -> bool {
+        match self.migrates {
+            true => self.georepl(&format!("migrate --stop true --timeout 100s{}", self.accepted)),
+            false => self.georepl("cutover"),
+        }
+    }
+
+    fn has_published_in_east(&self) -> bool {
+        self.story
+            .iter()
+            .any(|line| line.starts_with("begin east") || line.starts_with("backlog east"))
+    }
+
+    /// Follows the remedy for `trimmed`. Returns whether the answer is GO then.
+    fn restore_history(&mut self) -> bool {
+        let is_missing = self.has_missing_history();
+        assert!(is_missing || !self.harm.is_empty(), "readers would miss nothing");
+        let (here, there) = (&self.site.addresses[self.home], &self.site.addresses[1 - self.home]);
+        let (remote, namespace) = (NAMES[1 - self.home], &self.namespace);
+        if !self.succeeds(&format!(
+            "resend --region {here} --remote {remote} --to {there} --match {namespace}/* --yes"
+        )) {
+            self.accepted += " --accept trimmed";
+        }
+        self.switch()
+    }
+
+    /// Whether the source has a retention, and a reader gets a message there that it would not get at the remote.
+    fn has_missing_history(&mut self) -> bool {
+        let url = format!(
+            "{}/admin/v2/namespaces/{}/retention",
+            self.site.admins[self.home], self.namespace
+        );
+        let partitions = Vec::from_iter(
+            self.topics.iter().flat_map(Topic::partitions).chain(self.table.clone()),
+        );
+        rest("GET", &url, &Value::Null).unwrap().contains("-1")
+            && partitions.iter().any(|partition| {
+                let [here, there] = [self.home, 1 - self.home].map(|side| {
+                    let read = self
+                        .site
+                        .clusters
+                        .java
+                        .lock()
+                        .ask(&[&format!("numbers {} {partition}", NAMES[side])]);
+                    self.story.push(format!("a reader of {partition} in {}: {read}", NAMES[side]));
+                    read.as_array().cloned().unwrap_or_default()
+                });
+                here.iter().any(|number| !there.contains(number))
+            })
     }
 
     fn wait_under_traffic(&mut self) -> bool {
@@ -617,8 +681,12 @@ impl Run<'_> {
         let proxy = self.java("proxy open west".into());
         let url = proxy["broker"].as_str().unwrap();
         self.java(format!("load {url} {busy} --rate 10 --batch-ms 250"));
-        let confirms = !self.one_in(4) || all_wait();
-        let line = self.line(if confirms { "cutover --wait --confirm" } else { "cutover --wait" });
+        let confirms = !self.one_in(4) || all_wait() || self.migrates;
+        let line = self.line(match (self.migrates, confirms) {
+            (true, _) => "migrate",
+            (false, true) => "cutover --wait --confirm",
+            (false, false) => "cutover --wait",
+        });
         let waiting = Waiting::start(self.shell.command(&line));
         self.story.push(format!("ready: {}, confirms: {confirms}", waiting.is_ready()));
         if confirms {
@@ -637,7 +705,7 @@ impl Run<'_> {
             schemas: &[],
         });
         let (is_go, said) = waiting.confirm().answer();
-        self.story.push(format!("georepl cutover --wait: {said}"));
+        self.story.push(format!("georepl {line}: {said}"));
         is_go
     }
 
@@ -776,6 +844,12 @@ impl Run<'_> {
     fn judge_go(&mut self) {
         let has_partial_batches = self.has_said("partly acknowledged batches");
         self.judge_topics(self.has_said("as inactive"));
+        if self.migrates
+            && !self.accepted.contains("trimmed")
+            && !self.harm.contains(&"a message stays local")
+        {
+            assert!(!self.has_missing_history(), "a reader misses a message after GO");
+        }
         let mut all = self.subscriptions();
         if let Some(table) = &self.table {
             all.extend(["app", "view --compacted"].map(|name| (table.clone(), name)));
@@ -835,10 +909,12 @@ fn play(site: &Site, seed: u64) -> Option<bool> {
         harm: Vec::new(),
         story: Vec::new(),
         waits: matches!(seed % 10, 1 | 3 | 8) || all_wait(),
+        migrates: matches!(seed % 10, 1..=4 | 7),
+        accepted: String::new(),
     };
     let played = catch_unwind(AssertUnwindSafe(|| {
         run.prepare();
-        let is_copied = seed % 5 != 3 && run.copy();
+        let is_copied = !matches!(seed % 10, 3 | 4 | 8) && run.copy();
         // The judge publishes on both sides, which would leave messages that only west has.
         let moves_back = matches!(seed % 10, 1 | 6) && run.harm.is_empty();
         if is_copied && !moves_back {
