@@ -3,7 +3,7 @@
 //! Each partition has two subscriptions, of which one is behind, and a producer. The limit is curl reading each
 //! partition's `stats` and `internalStats` once from both clusters.
 
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -37,6 +37,9 @@ pub(crate) struct Backlog {
     /// Measure failover instead
     #[arg(long, requires = "cutover", conflicts_with = "partial")]
     failover: bool,
+    /// Compare the downtime of migrate with that of cutover --wait instead
+    #[arg(long, requires = "cutover", conflicts_with_all = ["partial", "failover"])]
+    migrate: bool,
 }
 
 struct Migration<'a> {
@@ -57,9 +60,10 @@ pub(crate) fn measure(
         Migration::new(binary, partitions.div_ceil(PARTITIONS_PER_TOPIC), backlog.consumers);
     migration.fill(backlog.backlog_mib);
     run(&mut [&mut migration.georepl("replicate --policies --subscriptions")], partitions)?;
-    let _follower =
-        Process(migration.georepl("replicate --policies --subscriptions --follow").spawn()?);
-    migration.await_follower();
+    if backlog.migrate {
+        return migration.compare_migrate(&format!("{} partitions", count(partitions)), report);
+    }
+    let _follower = migration.follow()?;
     if backlog.failover {
         return migration.measure_failover(&format!("{} partitions", count(partitions)), report);
     }
@@ -162,6 +166,13 @@ impl<'a> Migration<'a> {
         curl
     }
 
+    fn follow(&self) -> Result<Process, Failed> {
+        let follower =
+            Process(self.georepl("replicate --policies --subscriptions --follow").spawn()?);
+        self.await_follower();
+        Ok(follower)
+    }
+
     /// It starts its topics in order.
     fn await_follower(&self) {
         let last = format!("admin west stats {}", self.partitions().max().unwrap_or_default());
@@ -176,7 +187,7 @@ impl<'a> Migration<'a> {
         let progress = progress(report.rounds);
         let rounds = progress
             .wrap_iter(0..report.rounds)
-            .map(|_| self.round())
+            .map(|_| self.round("cutover --wait").inspect(|_| self.await_follower()))
             .collect::<Result<Vec<_>, _>>()?;
         progress.finish_and_clear();
         let figures = [
@@ -187,6 +198,28 @@ impl<'a> Migration<'a> {
         ];
         for (index, (name, unit)) in figures.into_iter().enumerate() {
             let value = spread(rounds.iter().map(|it| it[index]));
+            report.figures.push(Figure { what: format!("{what}: {name}"), unit, value });
+        }
+        Ok(())
+    }
+
+    /// The two commands take turns. A first round, which does not count, warms the brokers up.
+    fn compare_migrate(&self, what: &str, report: &mut Report) -> Result<(), Failed> {
+        let cutover = || self.follow().and_then(|_follower| self.round("cutover --wait"));
+        cutover()?;
+        let mut rounds = Vec::new();
+        for _ in progress(report.rounds).wrap_iter(0..report.rounds) {
+            let [migrate, cutover] =
+                [self.round("migrate")?, cutover()?].map(|[_, downtime, ..]| downtime);
+            rounds.push([migrate, cutover, migrate / cutover]);
+        }
+        let figures = [
+            ("downtime of migrate", Unit::Nanoseconds),
+            ("downtime of cutover --wait", Unit::Nanoseconds),
+            ("migrate ÷ cutover --wait", Unit::Ratio),
+        ];
+        for (index, (name, unit)) in figures.into_iter().enumerate() {
+            let value = spread(rounds.iter().map(|round| round[index]));
             report.figures.push(Figure { what: format!("{what}: {name}"), unit, value });
         }
         Ok(())
@@ -237,11 +270,12 @@ impl<'a> Migration<'a> {
         }
     }
 
-    fn round(&self) -> Result<[f64; 4], Failed> {
+    fn round(&self, words: &str) -> Result<[f64; 4], Failed> {
         self.start_applications();
         let (output, input) = std::io::pipe()?;
-        let mut command = self.georepl("cutover --wait");
-        command.stdout(input);
+        let (keys, mut keyboard) = std::io::pipe()?;
+        let mut command = self.georepl(words);
+        command.stdin(keys).stdout(input);
         let start = Instant::now();
         let cutover =
             std::thread::spawn(move || run(&mut [&mut command], 1).map_err(|it| it.to_string()));
@@ -250,6 +284,8 @@ impl<'a> Migration<'a> {
         let preparation = start.elapsed();
         self.stop_applications();
         let stopped = Instant::now();
+        // A command that has failed before "ready" reads no confirmation.
+        let _ = writeln!(keyboard);
         said.extend(lines);
         let downtime = stopped.elapsed();
         let usage = cutover
@@ -260,7 +296,6 @@ impl<'a> Migration<'a> {
         if self.has_consumers {
             // The next round's consumers use the source again.
             run(&mut [&mut self.georepl("cutover --undo")], 1)?;
-            self.await_follower();
         }
         Ok([
             preparation.as_nanos() as f64,
