@@ -2,9 +2,16 @@
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
+use std::sync::Arc;
 
 use georepl::replicator::pulsar::wire;
+use georepl::storage::net::pem;
 use georepl_tests::broker::{Broker, say};
+use georepl_tests::certificates::Authority;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt};
+use tokio::net::TcpListener;
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::ServerConfig;
 
 use crate::hostile::unearned;
 use crate::protocol::refuse;
@@ -138,4 +145,36 @@ async fn first_admin_request_is_tried_twice() {
         client.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 8\r\n\r\n[\"shop\"]").await.unwrap();
     });
     assert_eq!(source.tenants().await.unwrap(), ["shop"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn redirect_out_of_tls_names_the_load_balancer() {
+    let (shell, broker, authority) = (Shell::new(), Broker::start().await, Authority::new());
+    std::fs::write(shell.0.path().join("ca"), authority.pem()).unwrap();
+    let (certificate, key) = authority.issue(&["127.0.0.1"]);
+    let chain = pem::certificates("the certificate", certificate.as_bytes()).unwrap();
+    let config = ServerConfig::builder()
+        .with_no_client_auth()
+        .with_single_cert(chain, pem::private_key(key.as_bytes()).unwrap());
+    let acceptor = TlsAcceptor::from(Arc::new(config.unwrap()));
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let Ok(stream) = acceptor.accept(stream).await else { continue };
+            let (mut stream, mut head) = (tokio::io::BufReader::new(stream), String::new());
+            while stream.read_line(&mut head).await.unwrap_or(0) > 2 {}
+            let response = format!(
+                "HTTP/1.1 307 -\r\nlocation: http://{address}/\r\ncontent-length: 0\r\n\r\n"
+            );
+            let _ = stream.write_all(response.as_bytes()).await;
+            let _ = stream.shutdown().await;
+        }
+    });
+    let line = format!(
+        "check --to {}?admin=https://{address}&ca=file:ca#east public/default/t",
+        broker.url()
+    );
+    let report = shell.report(&line).to_string();
+    assert!(report.contains("a load balancer that ends TLS"), "{report}");
 }

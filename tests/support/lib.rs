@@ -38,6 +38,8 @@ pub mod shared;
 
 mod signal;
 
+pub mod terminal;
+
 pub mod throttle;
 
 mod topics;

@@ -1,6 +1,7 @@
 //! `cutover`, and the commands that take `--match`.
 
 use georepl_tests::daemon::until;
+use georepl_tests::link::Link;
 use serde_json::{Value, json};
 
 use super::Route;
@@ -259,4 +260,30 @@ fn third_cluster_blocks_while_it_replicates_and_if_its_history_is_left_out() {
     assert_eq!(route.blocked(" --full"), ["differs"]);
     let warnings = &route.cutover("", 0)["partitions"][0]["warnings"];
     assert!(warnings.to_string().contains("--forward"), "{warnings}");
+    let record = route.show("west", &topic, "stats")["subscriptions"]["georepl.east"]["subscriptionProperties"]["georepl"].take();
+    assert_eq!(record.as_str().unwrap().parse::<Value>().unwrap()["notes"]["senders"], "north");
+    // A later run meets none of north's messages.
+    let warnings = &route.cutover("", 0)["partitions"][0]["warnings"];
+    assert!(warnings.to_string().contains("north has replicated into it"), "{warnings}");
+}
+
+#[test]
+fn topic_that_is_not_loaded_after_a_bundle_move_is_asked_again_for_its_transactions() {
+    let mut route = Route::new(&TRANSACTIONAL);
+    route.with_holes();
+    let (link, admin) = (Link::open(), TRANSACTIONAL.servers.variable("WEST_ADMIN"));
+    link.lead_to(Some(admin.trim_start_matches("http://").parse().unwrap()));
+    route.west = route.west.replace(&admin, &format!("http://{}", link.address));
+    let (refused, refusals) = std::sync::mpsc::channel();
+    let mut is_loaded = true;
+    link.intercept(move |request| {
+        // As with `clientLibraryVersionCheckEnabled`.
+        if request.starts_with("GET") && !request.to_lowercase().contains("user-agent: georepl/") {
+            return Some(405);
+        }
+        request.contains("/pendingAckStats/").then(|| is_loaded = !is_loaded)?;
+        (!is_loaded).then(|| refused.send(()).map_or(500, |()| 404))
+    });
+    route.cutover("", 0);
+    assert!(refusals.try_recv().is_ok());
 }

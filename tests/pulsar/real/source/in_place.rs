@@ -18,7 +18,7 @@ fn restore_in_place_is_not_repeated_in_a_standby_or_in_the_backup() {
         shell.run(&format!("skip {topic} --region {west} --remote {remote} --gap --yes"), 0);
     }
     assert!(route.back_up(west, "backup", 1).contains("would get its messages twice"));
-    route.seek_as_advised(&route.failure(&migrate));
+    route.run_advice(&route.failure(&migrate), "seek");
     route.consume(&topic, "app --count 1");
     shell.run(&migrate, 0);
     let compared = shell.report(&route.line("verify", &topic));
@@ -49,7 +49,7 @@ fn standby_that_is_restored_after_its_source_follows_the_consumers() {
     shell.run(&format!("replicate --from backup --to {west} --all --restore"), 0);
     route.restore_backup();
     let migrate = route.line("replicate", &format!("{topic} --subscriptions --forward"));
-    route.seek_as_advised(&route.failure(&migrate));
+    route.run_advice(&route.failure(&migrate), "seek");
     route.consume(&topic, "app --count 2");
     shell.run(&migrate, 0);
     assert_eq!(route.backlog_in_east(&topic, "app"), [4]);
@@ -109,7 +109,7 @@ fn standby_of_a_source_that_was_restored_under_another_name_is_verified() {
     shell.run(&format!("replicate --from backup --to {west} --all --restore"), 0);
     route.produce(&topic, 5..7);
     let migrate = route.line("replicate", &format!("{topic} --subscriptions --forward"));
-    route.seek_as_advised(&route.failure(&migrate));
+    route.run_advice(&route.failure(&migrate), "seek");
     shell.run(&migrate, 0);
     assert_eq!(shell.report(&route.line("verify", &topic))["topics"][0]["matched"], 7);
     assert_eq!(route.backlog_in_east(&topic, "app"), [0, 1, 2, 3, 4, 5, 6]);
@@ -126,7 +126,7 @@ fn standby_that_is_ahead_of_the_restored_source_has_to_be_reset() {
     shell.run(&format!("replicate --from backup --to {west} --all --restore"), 0);
     shell.run(&migrate, 1);
     route.operate(&format!("skip {topic} --gap --yes"), 0);
-    route.seek_as_advised(&route.failure(&migrate));
+    route.run_advice(&route.failure(&migrate), "seek");
     let failure = route.failure(&migrate);
     assert!(failure.contains("reset it at the remote"), "{failure}");
 }

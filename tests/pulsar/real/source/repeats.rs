@@ -21,10 +21,13 @@ impl Route<'_> {
         self.shell.run(&format!("replicate --from backup --to {} --all --restore", self.east), 0);
     }
 
-    pub(super) fn seek_as_advised(&self, refusal: &str) {
-        let (_, advice) = refusal.split_once("georepl seek ").expect("it has a remedy");
+    /// Runs the first command with this name that the text suggests.
+    pub(super) fn run_advice(&self, text: &str, command: &str) {
+        let (_, advice) = text
+            .split_once(&format!("georepl {command} "))
+            .unwrap_or_else(|| panic!("no {command} in {text}"));
         let words = advice.lines().next().and_then(shlex::split).expect("it ends the line");
-        self.shell.run(&format!("seek {}", words.join(" ")), 0);
+        self.shell.run(&format!("{command} {}", words.join(" ")), 0);
     }
 
     /// The failure of a command on one topic.
@@ -58,7 +61,7 @@ fn backup_needs_the_restore_flag_and_a_migration_continues_after_it() {
     let migrate = route.line("replicate", &format!("{topic} --subscriptions"));
     assert!(route.failure(&route.line("check", &topic)).contains("from a restore"));
     let refusal = route.failure(&migrate);
-    route.seek_as_advised(&refusal);
+    route.run_advice(&refusal, "seek");
     route.consume(&topic, "app --count 2");
     route.shell.run(&migrate, 0);
     assert_eq!(route.backlog_in_east(&topic, "app"), [4, 5, 6]);
@@ -182,8 +185,6 @@ fn new_anchor_continues_after_the_last_copy_and_keeps_the_name_of_its_source() {
     route.replicate(&topic, 0);
     route.shell.run(&format!("remote remove --region {} east {topic} --yes", route.west), 0);
     route.produce(&topic, 40..42);
-    assert!(route.failure(&route.line("replicate", &topic)).contains("--gap --yes"));
-    route.operate(&format!("skip {topic} --gap --yes"), 0);
     let report = route.replicate(&topic, 0);
     assert_eq!([&report["published"], &report["duplicate"]], [2, 1]);
     assert_eq!(SHARED.numbers("east", &topic), Vec::from_iter(0..42));
@@ -365,6 +366,7 @@ fn check_fails_for_what_a_rehearsal_has_left() {
     route.operate(&format!("pause {topic}"), 0);
     check("", "paused");
     route.shell.run(&format!("remote remove east {topic} --region {} --yes", route.west), 0);
+    route.trim(&topic);
     check("", "no anchor");
     SHARED.java(format!("admin east delete {topic}"));
     SHARED.topic(namespace, "other");
@@ -399,7 +401,7 @@ fn migration_finds_each_kind_of_restored_message_and_sends_none_again() {
 
     for topic in [&table, &forwarded] {
         let migrate = route.line("replicate", &format!("{topic} --forward"));
-        route.seek_as_advised(&route.failure(&migrate));
+        route.run_advice(&route.failure(&migrate), "seek");
         assert_eq!(shell.json(&migrate, 0)["topics"][0]["published"], u64::from(*topic == table));
     }
     for command in ["check", "replicate"] {
@@ -415,7 +417,7 @@ fn restored_topic_that_is_deleted_right_after_the_advised_seek_is_sent_again() {
     let topic = route.backed_up("t");
     route.admin(format!("retain {}", route.namespace));
     route.restore_backup();
-    route.seek_as_advised(&route.failure(&route.line("replicate", &topic)));
+    route.run_advice(&route.failure(&route.line("replicate", &topic)), "seek");
     SHARED.java(format!("admin east delete {topic}"));
     for command in ["check", "replicate"] {
         assert!(route.failure(&route.line(command, &topic)).contains("was deleted or truncated"));

@@ -189,3 +189,22 @@ async fn fact_that_neither_the_stats_nor_another_route_has_is_not_zero() {
     assert!(admin.has_pending_acks(TOPIC, "app").await.is_err());
     assert!(admin.filtered(&stats.subscriptions["app"]).await.unwrap().is_none());
 }
+
+#[tokio::test]
+async fn topic_without_an_owner_is_an_outage() {
+    let reason = json!({ "reason": format!("Failed to find ownership for topic:{TOPIC}") });
+    let config = admin_api((412, reason), (200, Value::Null)).await;
+    let error = Admin::of(&config).terminate(TOPIC).await.unwrap_err();
+    assert!(PulsarError::from(error).is_transient());
+}
+
+#[test]
+fn own_consumer_is_known_by_its_name_if_a_proxy_hides_the_version() {
+    for (name, is_georepl) in
+        [("georepl-0a1b2c3d", true), ("georepl-billing1", false), ("0a1b2c3d", false)]
+    {
+        let client: super::stats::Client =
+            serde_json::from_value(json!({ "consumerName": name })).unwrap();
+        assert_eq!(client.is_georepl, is_georepl, "{name}");
+    }
+}
