@@ -52,9 +52,14 @@ fn applications<'a>(clients: impl Iterator<Item = &'a Client>) -> impl Iterator<
 pub(super) fn is_carried(name: &str, subscription: &SubscriptionStats) -> bool {
     // A new anchor has its consumer before its record.
     let has_our_consumer = subscription.consumers.first().is_some_and(|it| it.is_georepl);
-    let is_new_anchor = name.contains("georepl.") && has_our_consumer;
+    let is_new_anchor = is_named_like_anchor(name) && has_our_consumer;
     let is_anchor = is_new_anchor || subscription.properties.contains_key(RECORD_PROPERTY);
     subscription.is_durable && !is_anchor
+}
+
+/// An anchor's name can have a prefix.
+pub(super) fn is_named_like_anchor(name: &str) -> bool {
+    name.contains("georepl.")
 }
 
 /// A broker lists the feeder of a shadow topic as a publisher. Pulsar 3.0 also lists an inbound replicator.

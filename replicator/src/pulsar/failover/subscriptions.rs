@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Range;
+use std::time::Duration;
 
 use georepl_cursor::{Place, Position};
 
 use super::arrival::{Arrival, Usage};
-use super::clients::{Clients, is_carried};
+use super::clients::{Clients, is_carried, is_named_like_anchor};
 use super::origin::TopicStart;
 use super::report::{Failover, Synced};
 use super::topic::Topic;
@@ -24,6 +25,8 @@ pub struct Subscriptions {
     topic: Topic,
     /// Whether each is an application's. Only a cursor with a new name causes a request for the topic's stats.
     is_wanted: BTreeMap<String, bool>,
+    /// The applications' subscriptions that are named like an anchor, and were seen twice.
+    namesakes: BTreeSet<String>,
     /// How the names of Pulsar's replicators start.
     replicators: String,
     /// A process that was killed can leave it without the record that marks an anchor.
@@ -259,6 +262,7 @@ impl Subscriptions {
         Self {
             topic,
             is_wanted: BTreeMap::new(),
+            namesakes: BTreeSet::new(),
             replicators,
             anchor: None,
             creation: Creation::default(),
@@ -385,6 +389,18 @@ impl Subscriptions {
                 return Err(PulsarError::Unfit(not_loaded(name)));
             }
         }
+        // A broker lists a new anchor before its consumer. A copy of that anchor would retain the remote's messages for ever.
+        let is_doubtful = |name: &&String| {
+            is_named_like_anchor(name)
+                && self.is_wanted.get(*name) == Some(&true)
+                && !self.namesakes.contains(*name)
+        };
+        let doubtful = Vec::from_iter(acked.keys().filter(is_doubtful).cloned());
+        if !doubtful.is_empty() {
+            tokio::time::sleep(ANCHOR_CONNECTION_TIME).await;
+            self.on_stats(&topic.using(&reading.renewing()).stats().await?);
+            self.namesakes.extend(doubtful);
+        }
         acked.retain(|name, _| self.is_wanted.get(name) == Some(&true));
         let created_ms = topic.admin().created_ms(&topic.name, self.creation).await?;
         self.creation = Creation::at(created_ms);
@@ -434,5 +450,7 @@ impl fmt::Debug for Subscriptions {
     }
 }
 
+/// A new anchor has its consumer within this time.
+const ANCHOR_CONNECTION_TIME: Duration = Duration::from_secs(1);
 /// The cursors that a broker creates for itself.
 const INTERNAL: [&str; 2] = ["pulsar.dedup", COMPACTION_CURSOR];

@@ -1,7 +1,8 @@
 //! `cutover`, and the commands that take `--match`.
 
+use georepl::replicator::pulsar::failover::Subscriptions;
+use georepl::replicator::pulsar::{PulsarConfig, PulsarSource};
 use georepl_tests::daemon::until;
-use georepl_tests::link::Link;
 use serde_json::{Value, json};
 
 use super::Route;
@@ -271,9 +272,7 @@ fn third_cluster_blocks_while_it_replicates_and_if_its_history_is_left_out() {
 fn topic_that_is_not_loaded_after_a_bundle_move_is_asked_again_for_its_transactions() {
     let mut route = Route::new(&TRANSACTIONAL);
     route.with_holes();
-    let (link, admin) = (Link::open(), TRANSACTIONAL.servers.variable("WEST_ADMIN"));
-    link.lead_to(Some(admin.trim_start_matches("http://").parse().unwrap()));
-    route.west = route.west.replace(&admin, &format!("http://{}", link.address));
+    let link = route.west_admin_link();
     let (refused, refusals) = std::sync::mpsc::channel();
     let mut is_loaded = true;
     link.intercept(move |request| {
@@ -286,4 +285,31 @@ fn topic_that_is_not_loaded_after_a_bundle_move_is_asked_again_for_its_transacti
     });
     route.cutover("", 0);
     assert!(refusals.try_recv().is_ok());
+}
+
+#[test]
+fn anchor_of_another_remote_is_not_carried_while_it_connects() {
+    let mut route = Route::new(&SHARED);
+    let topic = route.with_holes();
+    route.replicate(&topic, 0);
+    route.admin(format!("subscribe {topic} georepl.backup"));
+    let path =
+        format!("{}/admin/v2/{}", SHARED.servers.variable("WEST_ADMIN"), topic.replace("://", "/"));
+    let link = route.west_admin_link();
+    let mut config = PulsarConfig::new(SHARED.servers.variable("WEST_BROKER"));
+    config.admin_url = Some(format!("http://{}", link.address));
+    config.cluster = Some("west".into());
+    let source = PulsarSource::new(config, <_>::default()).unwrap();
+    let (mut subscriptions, mut looks) = (Subscriptions::of(&source, &topic), 0);
+    link.intercept(move |request| {
+        looks += u32::from(request.contains("/stats"));
+        if looks == 2 {
+            let url = format!("{path}/subscription/georepl.backup/properties");
+            super::rest("PUT", &url, &json!({ "georepl": "{}" })).unwrap();
+        }
+        None
+    });
+    let positions =
+        tokio::runtime::Runtime::new().unwrap().block_on(subscriptions.positions()).unwrap();
+    assert_eq!(Vec::from_iter(positions.mark_deletes.keys()), ["app"]);
 }

@@ -69,6 +69,14 @@ fn fail_after_expiry() -> impl FnMut(&str) -> Option<u16> {
     }
 }
 
+/// Makes an address lead to this admin API through a link.
+fn admin_link(address: &mut String, admin: &str) -> Link {
+    let link = Link::open();
+    link.lead_to(Some(admin.trim_start_matches("http://").parse().unwrap()));
+    *address = address.replace(admin, &format!("http://{}", link.address));
+    link
+}
+
 /// A namespace that both clusters have, and that Pulsar does not replicate.
 struct Route<'a> {
     clusters: &'a Clusters,
@@ -92,10 +100,11 @@ impl<'a> Route<'a> {
 
     /// Puts a link in front of east's admin API.
     fn east_admin_link(&mut self) -> Link {
-        let (link, admin) = (Link::open(), self.clusters.servers.variable("EAST_ADMIN"));
-        link.lead_to(Some(admin.trim_start_matches("http://").parse().unwrap()));
-        self.east = self.east.replace(&admin, &format!("http://{}", link.address));
-        link
+        admin_link(&mut self.east, &self.clusters.servers.variable("EAST_ADMIN"))
+    }
+
+    fn west_admin_link(&mut self) -> Link {
+        admin_link(&mut self.west, &self.clusters.servers.variable("WEST_ADMIN"))
     }
 
     /// A topic in west that only georepl's subscription will retain.
