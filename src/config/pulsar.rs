@@ -147,6 +147,10 @@ impl Pulsar {
                 self.options.connections =
                     count.parse().map_err(|_| "connections in the address must be 1 to 65535")?;
             }
+            ("admin-rate", rate) => {
+                let invalid = |_| "admin-rate in the address must be 1 or more requests per second";
+                self.options.admin_rate = Some(rate.parse().map_err(invalid)?);
+            }
             (name, value) if OAUTH2.contains(&name) => {
                 let value = if name == OAUTH2[0] { normalized(value) } else { value.into() };
                 self.oauth2.insert(name.into(), value);
@@ -221,6 +225,7 @@ impl fmt::Display for Pulsar {
             options.trust_name.then(|| "trust-name=true".to_owned()),
             (options.connections != default.connections)
                 .then(|| format!("connections={}", options.connections)),
+            options.admin_rate.map(|rate| format!("admin-rate={rate}")),
         ];
         let oauth2 = self.oauth2.iter().map(|(name, value)| format!("{name}={value}"));
         let options = self.secrets.written(&SECRETS).chain(oauth2).chain(admin);
@@ -251,7 +256,7 @@ const OAUTH2_CREDENTIALS: &str = "oauth2-credentials";
 const OAUTH2_CA: &str = "oauth2-ca";
 const OAUTH2: [&str; 3] = ["oauth2-issuer", "oauth2-audience", "oauth2-scope"];
 const SECRETS: [&str; 6] = [CA, CERT, KEY, TOKEN, OAUTH2_CREDENTIALS, OAUTH2_CA];
-const OTHER_OPTIONS: &str = "oauth2-issuer, oauth2-audience, oauth2-scope, admin, order, timeout, listener, replicator-prefix, subscription-prefix, accept-filtered, accept-quota, payload-processors, trust-name or connections";
+const OTHER_OPTIONS: &str = "oauth2-issuer, oauth2-audience, oauth2-scope, admin, admin-rate, order, timeout, listener, replicator-prefix, subscription-prefix, accept-filtered, accept-quota, payload-processors, trust-name or connections";
 
 #[cfg(test)]
 mod tests {
@@ -265,7 +270,7 @@ mod tests {
             "zk://a:2181/ledgers#east",
             "pulsar://a:6650,b:6650",
             "pulsar://a?oauth2-credentials=file:/k&oauth2-ca=env:C&oauth2-issuer=https://i/r&oauth2-scope=a+b",
-            "pulsar://a?listener=l&replicator-prefix=r&subscription-prefix=s&accept-quota=true&payload-processors=none&trust-name=true&connections=2#east",
+            "pulsar://a?listener=l&replicator-prefix=r&subscription-prefix=s&accept-quota=true&payload-processors=none&trust-name=true&connections=2&admin-rate=50#east",
             "pulsar+ssl://a?ca=file:/ca&cert=env:C&key=env:K&token=file:/t&admin=https://a:8443&order=strict&timeout=9#east",
         ] {
             let remote = Remote::read(text.into()).unwrap();
@@ -315,6 +320,7 @@ mod tests {
             ("pulsar://a?trust-name=s3cret", "true or false"),
             ("pulsar://a?payload-processors=s3cret", "can only be none"),
             ("pulsar://a?connections=0", "1 to 65535"),
+            ("pulsar://a?admin-rate=0", "requests per second"),
             ("pulsar://a?oauth2-credentials=s3cret", "use file:PATH or env:NAME"),
             ("pulsar://a?oauth2-audience=s3cret", "needs oauth2-issuer"),
             ("pulsar://a#", "invalid cluster name"),

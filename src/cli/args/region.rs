@@ -178,6 +178,7 @@ name. A SECRET is file:PATH or env:NAME.
   ca=SECRET                CA certificates (PEM) for verifying brokers [default: the system's]
   cert=SECRET, key=SECRET  client certificate and private key (PEM)
   admin=URL                admin API, for checking policies and creating topics
+  admin-rate=N             maximum admin requests per second [default: as the brokers allow]
   order=strict             one entry in flight, so that none overtakes a rejected entry
   timeout=SECONDS          request timeout [default: 30]
   listener=NAME            advertised listener to use

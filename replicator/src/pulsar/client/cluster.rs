@@ -61,7 +61,7 @@ impl Cluster {
         let (own_name, turn, connections) = Default::default();
         let [openings, read_backs] = [OPENINGS_MAX, READ_BACKS_MAX].map(Semaphore::new);
         Ok(Self {
-            config: Arc::new(Settings::new(config, options.oauth2.clone())?),
+            config: Arc::new(Settings::new(config, &options)?),
             options,
             read_back_problems: Mutex::default(),
             pools: Mutex::default(),

@@ -1,6 +1,6 @@
 //! Settings for clusters that differ from Pulsar's defaults.
 
-use std::num::NonZeroU16;
+use std::num::{NonZeroU16, NonZeroU32};
 
 use super::error::PulsarError;
 use super::oauth2::OAuth2;
@@ -31,6 +31,8 @@ pub struct PulsarOptions {
     /// The most producer connections to one broker. Topics are spread over a quarter of them; the rest isolate slow topics.
     /// Lookups use one more. Default 64.
     pub connections: NonZeroU16,
+    /// The most admin requests per second. The rate also falls whenever a broker answers 429. Default: no other limit.
+    pub admin_rate: Option<NonZeroU32>,
     /// Logs in with OAuth2 access tokens, in place of [`PulsarConfig::token`](crate::pulsar::PulsarConfig::token).
     pub oauth2: Option<OAuth2>,
 }
@@ -46,6 +48,7 @@ impl Default for PulsarOptions {
             assume_no_payload_processors: false,
             trust_name: false,
             connections: const { NonZeroU16::new(64).unwrap() },
+            admin_rate: None,
             oauth2: None,
         }
     }

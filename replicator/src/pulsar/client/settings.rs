@@ -7,10 +7,12 @@ use georepl_storage::net::{Stream, TlsClient};
 use parking_lot::Mutex;
 
 use super::address::Address;
+use super::admin::Pace;
 use super::config::{PulsarConfig, dial, read, read_tls};
 use super::error::PulsarError;
 use super::last_usable::LastUsable;
-use super::oauth2::{OAuth2, Tokens};
+use super::oauth2::Tokens;
+use super::options::PulsarOptions;
 use crate::endpoint::Secret;
 
 pub(crate) struct Settings {
@@ -18,14 +20,20 @@ pub(crate) struct Settings {
     oauth2: Option<Arc<Tokens>>,
     token: LastUsable<String>,
     tls_client: LastUsable<TlsClient>,
+    pub(crate) pace: Pace,
     caches: Mutex<http::Extensions>,
 }
 
 impl Settings {
-    pub(crate) fn new(config: PulsarConfig, oauth2: Option<OAuth2>) -> Result<Self, PulsarError> {
-        let oauth2 = oauth2.map(|oauth2| Tokens::new(oauth2, &config).map(Arc::new)).transpose()?;
+    pub(crate) fn new(config: PulsarConfig, options: &PulsarOptions) -> Result<Self, PulsarError> {
+        let oauth2 = options
+            .oauth2
+            .clone()
+            .map(|oauth2| Tokens::new(oauth2, &config).map(Arc::new))
+            .transpose()?;
+        let pace = Pace::of(config.admin_url.as_deref(), options.admin_rate);
         let (token, tls_client) = (LastUsable::new("token"), LastUsable::new("certificates"));
-        Ok(Self { config, oauth2, token, tls_client, caches: Mutex::default() })
+        Ok(Self { config, oauth2, token, tls_client, pace, caches: Mutex::default() })
     }
 
     /// The cluster's one value of this type. A module keeps there what all topics share, in a

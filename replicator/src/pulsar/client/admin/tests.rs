@@ -39,7 +39,7 @@ async fn admin_api(topic: (u16, Value), namespace: (u16, Value)) -> Settings {
 fn settings(address: SocketAddr) -> Settings {
     let mut config = PulsarConfig::new(format!("pulsar://{address}"));
     config.admin_url = Some(format!("http://{address}"));
-    Settings::new(config, None).unwrap()
+    Settings::new(config, &<_>::default()).unwrap()
 }
 
 #[tokio::test]

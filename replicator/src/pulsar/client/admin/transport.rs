@@ -135,8 +135,12 @@ impl<'a> Transport<'a> {
         let body = if body.is_null() { String::new() } else { body.to_string() };
         let (mut first_rejection, mut delays) = (None, RETRY.delays());
         loop {
+            let admitted = self.config.pace.admit().await;
             let reply = self.contact(&method, path, &body).await?;
             let Some(rejection) = reply.rejection() else { return Ok(reply) };
+            if rejection.status == StatusCode::TOO_MANY_REQUESTS {
+                self.config.pace.on_rejection(admitted);
+            }
             let retry_time = rejection.retry_time(&method, self.config.request_timeout);
             let start = first_rejection.get_or_insert_with(Instant::now);
             match delays.next() {
