@@ -147,11 +147,6 @@ pub fn entry_bytes(settlement: &Settlement) -> Option<u64> {
     settlement.workload.entry_bytes()
 }
 
-/// Makes a stored result forget its move, and the remote's consumers up to this time.
-pub fn resume_sync(synced: &mut Synced, time_ms: u64) {
-    synced.resume(Some(time_ms));
-}
-
 /// As [`Policies::apply`], but the answers to the `questions` can prevent a change.
 pub async fn apply_unless(
     policies: &Policies,

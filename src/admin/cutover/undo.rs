@@ -98,16 +98,16 @@ impl Undo<'_> {
             ..UndoReport::default()
         };
         let plan = |topic: String| async move { Retries::run(|| self.plan(&topic)).await }.boxed();
-        let mut subscriptions = BTreeMap::new();
+        let mut plans = BTreeMap::new();
         for (topic, planned) in
             partitions.iter().zip(self.admin.for_topics(partitions, plan).await?)
         {
-            let (plan, warnings) =
+            let (mut plan, warnings) =
                 planned.map_err(|it| it.context(&format!("cannot examine {topic}")))?;
-            report.object(topic, plan.objections, &options.accept);
+            report.object(topic, std::mem::take(&mut plan.objections), &options.accept);
             report.partitions.extend(plan.has_moves.then(|| topic.clone()));
             report.warnings.extend((!warnings.is_empty()).then(|| (topic.clone(), warnings)));
-            subscriptions.insert(topic.clone(), plan.subscriptions);
+            plans.insert(topic.clone(), plan);
         }
         let deleted = if options.consumers_only {
             Vec::new()
@@ -131,10 +131,10 @@ impl Undo<'_> {
                 Box::pin(self.take_back_policies(partitions, !options.dry_run)).await?;
         }
         if !options.dry_run {
-            let subscriptions = &subscriptions;
+            let plans = &plans;
             let call_off = |topic: String| {
                 async move {
-                    let done = Retries::run(|| self.call_off(&topic, &subscriptions[&topic])).await;
+                    let done = Retries::run(|| self.call_off(&topic, &plans[&topic])).await;
                     done.map_err(|it| {
                         it.context(&format!("the undo of {topic} is incomplete, so run it again"))
                     })
@@ -233,10 +233,10 @@ impl Undo<'_> {
             .await
     }
 
-    async fn call_off(&self, topic: &str, subscriptions: &[String]) -> Result<(), Error> {
+    async fn call_off(&self, topic: &str, plan: &UndoPlan) -> Result<(), Error> {
         let records = self.records(topic);
         let had_moves = records.undo(self.stage).await?;
-        forget_switch(self.source, topic, self.remote.name(), subscriptions).await?;
+        forget_switch(self.source, topic, self.remote.name(), plan).await?;
         // A sync may have been adding late copies to the record.
         if had_moves {
             records.undo(self.stage).await?;

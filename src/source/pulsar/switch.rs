@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use georepl_replicator::pulsar::__private::{Activity, resume_sync};
+use georepl_replicator::pulsar::__private::{Activity, UndoPlan};
 use georepl_replicator::pulsar::PulsarSource;
 use georepl_replicator::pulsar::failover::Subscriptions;
 use georepl_replicator::pulsar::source::{AnchorState, CursorError, CursorOptions};
@@ -12,7 +12,6 @@ use super::drained::first_unsent;
 use super::notes::Notes;
 use super::{evict, evicted};
 use crate::error::Error;
-use crate::source::now_ms;
 
 /// Tells an existing anchor of GO. A running replication finds that out by itself.
 pub(crate) async fn note_go(
@@ -58,14 +57,12 @@ pub(crate) async fn forget_switch(
     source: &Arc<PulsarSource>,
     topic: &str,
     remote: &str,
-    subscriptions: &[String],
+    plan: &UndoPlan,
 ) -> Result<(), Error> {
     let forget = |notes: &mut Notes| {
         notes.after_switch = <_>::default();
         for (name, synced) in &mut notes.subscriptions {
-            if synced.has_moved || subscriptions.contains(name) {
-                resume_sync(synced, now_ms());
-            }
+            plan.resume(name, synced);
         }
     };
     let Some(anchor) = source.inspect(topic).await?.anchors.remove(remote) else { return Ok(()) };

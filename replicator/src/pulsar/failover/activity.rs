@@ -11,6 +11,7 @@ use super::custody::Subject;
 use super::machine::Scanned;
 use super::origin::TopicStart;
 use super::records::Records;
+use super::usage::Sample;
 use crate::message::Facts;
 use crate::pulsar::PulsarError;
 
@@ -33,17 +34,17 @@ pub struct Activity {
 impl Activity {
     /// Right after GO, with the usage of the source's subscriptions.
     pub fn at_go(usages: impl Iterator<Item = Usage>) -> Self {
-        Self { has_go: true, flow_ms: last_flow_ms(usages), ..Self::default() }
+        Self { has_go: true, flow_ms: latest(usages).flow_ms(), ..Self::default() }
     }
 
     /// Whether a consumer has asked for messages since. An unload hides that.
     pub fn was_consumed(self, now: impl Iterator<Item = Usage>) -> bool {
-        last_flow_ms(now) > self.flow_ms
+        latest(now).is_used_since(Sample::at(self.flow_ms))
     }
 }
 
-fn last_flow_ms(usages: impl Iterator<Item = Usage>) -> u64 {
-    usages.map(|it| it.flow_ms).max().unwrap_or(0)
+fn latest(usages: impl Iterator<Item = Usage>) -> Sample {
+    Sample::latest(usages.map(Usage::sample))
 }
 
 impl Records {
@@ -65,7 +66,10 @@ impl Records {
             // The stranded messages are older than the failover.
             Some(entry) => {
                 (earlier.has_messages && earlier.number == switch.number)
-                    || self.publish_time(entry).await? > Some(switch.usage.flow_ms)
+                    || self
+                        .publish_time(entry)
+                        .await?
+                        .is_some_and(|time| Sample::at(time).is_used_since(switch.at_source()))
             }
         };
         let Clients { producers, consumers, subscriptions, .. } =
@@ -75,7 +79,7 @@ impl Records {
         };
         Ok(Activity {
             has_go: !switch.is_failover(),
-            flow_ms: last_flow_ms(custody.listed().map(|(_, it)| it.usage)),
+            flow_ms: latest(custody.listed().map(|(_, moved)| moved.usage)).flow_ms(),
             number: switch.number,
             has_messages,
             has_client: !producers.is_empty() || consumers.iter().any(|it| has_moved(&it.0)),

@@ -10,16 +10,17 @@ use georepl_cursor::Place;
 use serde::{Deserialize, Serialize};
 
 use super::arrival::End;
+use super::usage::{Advance, Cause, Counters, Sample};
 use crate::pulsar::client::ledgers::ORIGIN;
 
 /// One subscription's state between two syncs. The anchor stores it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Watch {
-    /// Until this time, only georepl has asked the remote for messages.
+    /// Until this time of the remote's clock, only georepl has asked the remote for messages.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) own_flow_ms: Option<u64>,
-    /// When an advance was last carried without the counters. Earlier acknowledgements explain no later one.
+    own_flow_ms: Option<u64>,
+    /// When an advance was last carried without the counters, by the source's clock. Earlier acknowledgements explain no later one.
     #[serde(skip_serializing_if = "Option::is_none")]
     carried_ms: Option<u64>,
     /// The source's position that a sync has begun to carry. The remote's acknowledgements before it may be that sync's.
@@ -34,18 +35,6 @@ pub(super) struct Watch {
     pub(super) hold: Option<Hold>,
 }
 
-/// The source's subscription. An unload opens a new ledger, and resets the last three.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Counters {
-    pub(super) mark_delete: End,
-    /// The entries after this place were not delivered yet.
-    pub(super) read: End,
-    pub(super) ledger: u64,
-    pub(super) advanced_ms: u64,
-    pub(super) expired: u64,
-    pub(super) delivered: u64,
-}
-
 /// The sync leaves the subscription alone until the remote has passed `end` by itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Hold {
@@ -54,15 +43,6 @@ pub(super) struct Hold {
     pub(super) remote_use: Use,
     /// The remote has copies that it protects.
     pub(super) has_entries: bool,
-}
-
-/// What has moved the source's subscription.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-enum Cause {
-    Consumer,
-    Unknown,
-    NoConsumer,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -78,8 +58,8 @@ pub(super) enum Use {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Remote {
     pub(super) has_application: bool,
-    /// 0 if no client has asked for messages since an unload, or since the subscription has moved away.
-    pub(super) flow_ms: u64,
+    /// It shows no client from before an unload, or from before the subscription has moved away.
+    pub(super) sample: Sample,
     /// It has acknowledged a copy that the last sync has not.
     pub(super) is_past_sync: bool,
     /// That is how another process's sync acknowledges.
@@ -107,9 +87,21 @@ impl Watch {
         *self == Self::default()
     }
 
-    /// It forgets everything that has happened at the remote up to this time.
-    pub(super) fn since(own_flow_ms: Option<u64>) -> Self {
-        Self { own_flow_ms, ..Self::default() }
+    /// A watch that ignores the clients that this sample of the remote shows.
+    pub(super) fn since(remote: Sample) -> Self {
+        Self { own_flow_ms: remote.is_used().then(|| remote.flow_ms()), ..Self::default() }
+    }
+
+    /// Whether a client other than georepl has asked the remote for messages.
+    pub(super) fn was_read(&self, remote: Sample) -> bool {
+        remote.is_used_since(Sample::at(self.own_flow_ms.unwrap_or(0)))
+    }
+
+    /// georepl itself has asked the remote for messages between these samples.
+    pub(super) fn on_own_read(&mut self, before: Sample, after: Sample) {
+        if !self.was_read(before) && self.was_read(after) {
+            self.own_flow_ms = Some(after.flow_ms());
+        }
     }
 
     /// Call it before acknowledging up to `consumed`. Returns whether that is an advance, which has to be stored first.
@@ -131,9 +123,10 @@ impl Watch {
         self.carrying.take_if(|_| self.hold.is_none());
     }
 
-    /// `None` if the remote has had no consumer of its own, so that any advance is carried.
+    /// `None` if the remote has had no consumer of its own, so that any advance is carried. `now_ms` is the
+    /// source's time.
     pub(super) fn on_remote(&mut self, remote: Remote, now_ms: u64) -> Option<Use> {
-        let was_read = remote.flow_ms > self.own_flow_ms.unwrap_or(0);
+        let was_read = self.was_read(remote.sample);
         // An unload hides the consumer.
         self.consumed.take_if(|it| remote.is_at_start && remote.mark_delete < it.place());
         let has_acked = remote.is_past_sync && (was_read || !remote.has_expired);
@@ -145,7 +138,7 @@ impl Watch {
         }
         if !was_read {
             let Self { own_flow_ms, carrying, .. } = *self;
-            *self = Self { carried_ms: Some(now_ms), carrying, ..Self::since(own_flow_ms) };
+            *self = Self { carried_ms: Some(now_ms), carrying, own_flow_ms, ..Self::default() };
         }
         was_read.then_some(Use::Read)
     }
@@ -164,7 +157,9 @@ impl Watch {
             // An unload alone does not outweigh a consumer that has worked at the source since that read.
             Some(Cause::Unknown)
                 if remote_use == Use::Read
-                    && self.source.is_some_and(|it| it.was_consumed_after(remote.flow_ms)) =>
+                    && self
+                        .source
+                        .is_some_and(|counters| counters.was_consumed_after(remote.sample)) =>
             {
                 earlier
             }
@@ -197,10 +192,7 @@ impl Watch {
 
         // A consumer's later acknowledgements are in the counters already. Anything else is for the next sync.
         let mut counters = source.counters;
-        let before = self.source.filter(|it| counters.continue_from(it));
-        if counters.advanced_ms == before.map_or(0, |it| it.advanced_ms)
-            || before.is_some_and(|it| it.expired < counters.expired)
-        {
+        if !counters.has_only_acks_since(self.source) {
             counters.mark_delete = End::at(source.mark_delete);
         }
         self.source = Some(counters);
@@ -213,37 +205,17 @@ impl Watch {
         remote: Remote,
         open: impl Fn(Range<Place>) -> u64,
     ) -> Option<Cause> {
-        let now = source.counters;
         let judged = self.source.map_or(source.synced, |it| it.mark_delete.place());
         if source.mark_delete <= judged {
             return None;
         }
-        let before = self.source.filter(|it| now.continue_from(it));
-        let delivered = now.delivered - before.map_or(0, |it| it.delivered);
-        let read = self.source.map_or(judged, |it| it.read.place());
-        let since_ms = remote.flow_ms.max(self.carried_ms.unwrap_or(0));
-        let has_acked = now.advanced_ms > before.map_or(since_ms, |it| it.advanced_ms);
-        let has_expired = now.expired > before.map_or(0, |it| it.expired)
-            && !(source.is_two_way && delivered > 0);
-        Some(if has_acked && !has_expired && open(read..source.mark_delete) <= delivered {
-            Cause::Consumer
-        } else if before.is_some_and(|it| it.ledger == now.ledger) {
-            Cause::NoConsumer
-        } else {
-            Cause::Unknown
-        })
-    }
-}
-
-impl Counters {
-    const fn was_consumed_after(&self, time_ms: u64) -> bool {
-        self.advanced_ms > time_ms && self.delivered > 0 && self.expired == 0
-    }
-
-    const fn continue_from(&self, earlier: &Self) -> bool {
-        self.advanced_ms >= earlier.advanced_ms
-            && self.expired >= earlier.expired
-            && self.delivered >= earlier.delivered
+        let read = self.source.map_or(judged, |counters| counters.read.place());
+        Some(source.counters.cause_of(&Advance {
+            earlier: self.source,
+            after: Sample::latest([remote.sample, Sample::at(self.carried_ms.unwrap_or(0))]),
+            entries: open(read..source.mark_delete),
+            is_two_way: source.is_two_way,
+        }))
     }
 }
 

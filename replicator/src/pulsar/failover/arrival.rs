@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::place_text;
+use super::usage::Sample;
 use crate::pulsar::client::acked::Acked;
 use crate::pulsar::client::ledgers::{Ledgers, ORIGIN};
 
@@ -66,8 +67,12 @@ pub struct Usage {
     /// The topic's end.
     pub(super) end: End,
     pub(super) backlog: i64,
-    /// When a consumer had last asked for messages.
-    pub(super) flow_ms: u64,
+    /// When a consumer had last asked for messages. At the remote and in a failover, the time of the move.
+    flow_ms: u64,
+    /// Beside the time of a move, the value that a broker's later time is compared with. Releases before 0.1.5 lack it,
+    /// and took the time of the move from georepl's own clock.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    broker_ms: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -87,22 +92,57 @@ impl Move {
     pub(super) const fn is_failover(self) -> bool {
         self.usage.backlog == UNKNOWN_BACKLOG
     }
+
+    /// The source's subscription at the move.
+    pub(super) fn at_source(self) -> Sample {
+        if self.is_failover() { self.usage.sample_at_move() } else { self.usage.sample() }
+    }
 }
 
 impl Usage {
-    pub(super) fn of(acked: &Acked, ledgers: &Ledgers, flow_ms: u64) -> Self {
+    /// For a source's subscription.
+    pub(super) fn of(acked: &Acked, ledgers: &Ledgers, sample: Sample) -> Self {
         let end = ledgers.end();
-        Self { end: End::at(end), backlog: acked.backlog_as_of(ledgers, end), flow_ms }
+        Self { backlog: acked.backlog_as_of(ledgers, end), ..Self::at(end, sample.flow_ms()) }
     }
 
-    /// For the source in a failover at this time.
+    /// For a remote's subscription at the time of a move.
+    pub(super) fn at_remote(
+        acked: &Acked,
+        ledgers: &Ledgers,
+        time_ms: u64,
+        sample: Option<Sample>,
+    ) -> Self {
+        Self {
+            broker_ms: sample.map(Sample::flow_ms),
+            ..Self::of(acked, ledgers, Sample::at(time_ms))
+        }
+    }
+
+    /// For the source in a failover at this time of the remote's clock.
     pub(super) const fn unknown(time_ms: u64) -> Self {
-        Self { end: End::at(ORIGIN), backlog: UNKNOWN_BACKLOG, flow_ms: time_ms }
+        Self { backlog: UNKNOWN_BACKLOG, broker_ms: Some(time_ms), ..Self::at(ORIGIN, time_ms) }
     }
 
     /// For the producers.
     pub(super) const fn at(end: Place, time_ms: u64) -> Self {
-        Self { end: End::at(end), backlog: 0, flow_ms: time_ms }
+        Self { end: End::at(end), backlog: 0, flow_ms: time_ms, broker_ms: None }
+    }
+
+    /// The time of the move, for the producers and in a failover.
+    pub(super) const fn time_ms(self) -> u64 {
+        self.flow_ms
+    }
+
+    /// For a source's subscription.
+    pub(super) fn sample(self) -> Sample {
+        Sample::at(self.flow_ms).in_ledger(self.end.place().ledger)
+    }
+
+    /// For a usage that has the time of a move.
+    pub(super) fn sample_at_move(self) -> Sample {
+        let sample = self.broker_ms.map_or_else(|| Sample::at_local(self.flow_ms), Sample::at);
+        sample.in_ledger(self.end.place().ledger)
     }
 }
 

@@ -12,6 +12,7 @@ use super::delivery::{Delivery, PREFETCH, receive};
 use super::guest::{self, Received};
 use super::runs::{entries_in, plus};
 use super::topic::Topic;
+use super::usage::{Sample, Since, since};
 use crate::pulsar::PulsarError;
 use crate::pulsar::client::admin::{Policy, SubscriptionStats};
 use crate::pulsar::client::broker_text::Phrase;
@@ -49,17 +50,17 @@ pub(super) struct Backlog<'a> {
 /// An earlier read of a source's whole backlog. It holds until a consumer asks for messages.
 #[derive(Clone, Copy)]
 pub(super) struct Inspection {
-    flow_ms: u64,
+    source: Sample,
     /// No later batch is partly acknowledged.
     partial_end: Place,
-    /// The remote's `flow_ms`, if neither cluster had a partly acknowledged batch.
-    remote_flow_ms: Option<u64>,
+    /// The remote's counters, if neither cluster had a partly acknowledged batch.
+    remote: Option<Sample>,
 }
 
 impl Inspection {
     /// Whether it has found no partly acknowledged batch, and no consumer has come since.
-    pub(super) fn is_clean_at(&self, flow_ms: u64) -> bool {
-        self.partial_end == ORIGIN && flow_ms <= self.flow_ms
+    pub(super) fn is_clean_at(&self, source: Sample) -> bool {
+        self.partial_end == ORIGIN && !source.is_used_since(self.source)
     }
 }
 
@@ -87,27 +88,31 @@ impl Backlog<'_> {
         Ok(Some(copies))
     }
 
-    /// Reads the source's backlog ahead of the switch. `None` if a consumer has asked for messages after `flow_ms`,
+    /// Reads the source's backlog ahead of the switch. `None` if a consumer has asked for messages since `earlier`,
     /// or could not connect during the read.
     pub(super) async fn inspect(
         &self,
         source: &Topic,
         remote: &Topic,
-        flow_ms: u64,
+        earlier: Sample,
     ) -> Result<Option<Inspection>, PulsarError> {
-        let Some(stats) = self.unused(source).await?.filter(|it| it.flow_ms == flow_ms) else {
+        let Some(stats) =
+            self.unused(source).await?.filter(|stats| !Sample::of(stats).is_used_since(earlier))
+        else {
             return Ok(None);
         };
         let Some(originals) = self.read_originals(source, &stats).await? else { return Ok(None) };
         let partial_end = originals.into_keys().next_back().unwrap_or(ORIGIN);
         // georepl itself has asked for messages, unless there was nothing to read.
-        let has_read = self.unread_end(flow_ms) > ORIGIN;
-        let after = self.unused(source).await?.filter(|it| has_read || it.flow_ms == flow_ms);
-        let mut remote_flow_ms = None;
+        let before = Sample::of(&stats);
+        let has_read = self.unread_end(before) > ORIGIN;
+        let after = self.unused(source).await?.as_ref().map(Sample::of);
+        let after = after.filter(|after| has_read || !after.is_used_since(before));
+        let mut at_remote = None;
         if partial_end == ORIGIN && self.read_remote(remote, &Parts::new()).await?.is_empty() {
-            remote_flow_ms = self.flow_ms(remote).await?.filter(|time| *time > 0);
+            at_remote = self.sample(remote).await?.filter(|sample| sample.is_used());
         }
-        Ok(after.map(|stats| Inspection { flow_ms: stats.flow_ms, partial_end, remote_flow_ms }))
+        Ok(after.map(|source| Inspection { source, partial_end, remote: at_remote }))
     }
 
     /// Whether the inspection has found no partly acknowledged batch, and no consumer has come since.
@@ -116,21 +121,22 @@ impl Backlog<'_> {
         source: &Topic,
         remote: &Topic,
     ) -> Result<bool, PulsarError> {
-        let Some(Inspection { remote_flow_ms: Some(remote_flow_ms), .. }) = self.inspection else {
+        let Some(Inspection { remote: Some(then), .. }) = self.inspection else {
             return Ok(false);
         };
-        Ok(self.flow_ms(source).await?.is_some_and(|time| self.unread_end(time) == ORIGIN)
-            && self.flow_ms(remote).await? == Some(remote_flow_ms))
+        Ok(self.sample(source).await?.is_some_and(|now| self.unread_end(now) == ORIGIN)
+            && self
+                .sample(remote)
+                .await?
+                .is_some_and(|now| since(then, now, false) == Since::Unused))
     }
 
-    async fn flow_ms(&self, topic: &Topic) -> Result<Option<u64>, PulsarError> {
-        let stats = topic.stats().await?;
-        Ok(stats.subscriptions.get(self.name).map(|it| it.flow_ms))
+    async fn sample(&self, topic: &Topic) -> Result<Option<Sample>, PulsarError> {
+        Ok(topic.stats().await?.subscriptions.get(self.name).map(Sample::of))
     }
 
-    /// The source has no partly acknowledged batch after this place, if a consumer has last asked for messages
-    /// at `flow_ms`. An unload resets that to 0.
-    fn unread_end(&self, flow_ms: u64) -> Place {
+    /// The source has no partly acknowledged batch after this place, given its counters `now`.
+    fn unread_end(&self, now: Sample) -> Place {
         let end = self
             .runs
             .iter()
@@ -139,16 +145,20 @@ impl Backlog<'_> {
             .max()
             .unwrap_or(ORIGIN);
         match self.inspection {
-            _ if flow_ms == 0 && self.is_new => ORIGIN,
-            Some(it) if flow_ms > 0 && it.flow_ms == flow_ms => end.min(it.partial_end),
+            _ if !now.is_used() && self.is_new => ORIGIN,
+            Some(then) if since(then.source, now, false) == Since::Unused => {
+                end.min(then.partial_end)
+            }
             _ => end,
         }
     }
 
-    /// The entries that the switch would receive at the source. `flow_ms` may be older than the inspection.
-    pub(super) fn left_to_read(&self, flow_ms: u64) -> u64 {
-        let flow_ms = self.inspection.map_or(flow_ms, |it| it.flow_ms.max(flow_ms));
-        entries_in(self.before(self.unread_end(flow_ms)))
+    /// The entries that the switch would receive at the source. The `sample` may be older than the inspection.
+    pub(super) fn left_to_read(&self, sample: Sample) -> u64 {
+        let latest = Sample::latest(
+            self.inspection.map(|inspection| inspection.source).into_iter().chain([sample]),
+        );
+        entries_in(self.before(self.unread_end(latest)))
     }
 
     /// The source's entries before a place.
@@ -177,7 +187,7 @@ impl Backlog<'_> {
         source: &Topic,
         stats: &SubscriptionStats,
     ) -> Result<Option<Parts>, PulsarError> {
-        let end = self.unread_end(stats.flow_ms);
+        let end = self.unread_end(Sample::of(stats));
         if end == ORIGIN || source.keeps_partial_acks().await? == Some(false) {
             return Ok(Some(Parts::new()));
         }

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::arrival::{Arrival, Move, Usage};
+use super::usage::Sample;
 use crate::pulsar::client::acked::Acked;
 use crate::pulsar::client::ledgers::{Ledgers, ORIGIN};
 
@@ -43,16 +44,19 @@ pub(super) struct Usages {
 }
 
 impl Usages {
+    /// For the remote. `time_ms` is by its clock, and `sample` has a subscription's counters.
     pub(super) fn of<'a>(
         ledgers: &Ledgers,
         cursors: impl Iterator<Item = (&'a String, &'a Acked)>,
         time_ms: u64,
+        sample: impl Fn(&str) -> Option<Sample>,
     ) -> Self {
+        let usage = |(name, acked): (&String, &Acked)| {
+            (name.clone(), Usage::at_remote(acked, ledgers, time_ms, sample(name)))
+        };
         Self {
             producers: Usage::at(ledgers.end(), time_ms),
-            subscriptions: cursors
-                .map(|(name, it)| (name.clone(), Usage::of(it, ledgers, time_ms)))
-                .collect(),
+            subscriptions: cursors.map(usage).collect(),
         }
     }
 }
@@ -176,7 +180,7 @@ impl Custody {
 
 /// The remote's record after a failover. It hands no message over, because the source's positions are unknown.
 pub(super) fn after_failover(mut record: Arrival, remote: &Usages) -> Arrival {
-    let time_ms = remote.producers.flow_ms;
+    let time_ms = remote.producers.time_ms();
     // The source may have recorded a move back, or a failover in the other direction.
     let numbers = record.moves.values().chain(&record.switch).map(|it| it.number + 2);
     let number = numbers.fold(time_ms, u64::max);

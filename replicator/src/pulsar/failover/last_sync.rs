@@ -17,8 +17,8 @@ use super::runs::entries_in;
 use super::scans::{Census, Findings};
 use super::subscriptions::Positions;
 use super::topic::Topic;
+use super::usage::Sample;
 use super::workload::Workload;
-use crate::message::unix_time_ms;
 use crate::pulsar::PulsarError;
 use crate::pulsar::client::acked::Acked;
 use crate::pulsar::client::admin::{AdminError, BATCH_INDEX_ACKS, InternalStats, Readings};
@@ -97,15 +97,12 @@ impl LastSync<'_> {
         for (name, result) in synced {
             let Some(backlog) = self.batched_backlog(name, result).await? else { continue };
             let mut wanted = Parts::new();
-            let was_read = self.remote_flow_ms(name).await? > result.watch.own_flow_ms;
+            let before = self.remote_sample(name).await?;
             let found = backlog
                 .read_remote(self.remote, &wanted)
                 .await
                 .map_err(|it| describe_busy(name, it))?;
-            if !was_read {
-                result.watch.own_flow_ms =
-                    self.remote_flow_ms(name).await?.max(result.watch.own_flow_ms);
-            }
+            result.watch.on_own_read(before, self.remote_sample(name).await?);
             // An earlier cut-over may have carried them.
             if let Some(source) = self.source.filter(|_| !found.is_empty()) {
                 wanted = backlog.read_source(source).await?.unwrap_or_default();
@@ -115,13 +112,12 @@ impl LastSync<'_> {
         Ok(())
     }
 
-    /// When a client has last asked the remote for messages. A restore does not need that.
-    async fn remote_flow_ms(&self, name: &str) -> Result<Option<u64>, PulsarError> {
+    /// A restore does not need the counters.
+    async fn remote_sample(&self, name: &str) -> Result<Sample, PulsarError> {
         if self.source.is_none() {
-            return Ok(None);
+            return Ok(Sample::default());
         }
-        let stats = self.remote.stats().await?;
-        Ok(stats.subscriptions.get(name).map(|it| it.flow_ms).filter(|it| *it > 0))
+        Ok(self.remote.stats().await?.subscriptions.get(name).map(Sample::of).unwrap_or_default())
     }
 
     pub(super) async fn settle(
@@ -169,8 +165,7 @@ impl LastSync<'_> {
                 }
                 if let Some(backlog) = self.batched_backlog(name, result).await? {
                     settled.unread_batches = self.why_unreadable(source, &backlog).await?;
-                    let flow_ms = positions.flows.get(name).copied().unwrap_or_default();
-                    let entries = backlog.left_to_read(flow_ms);
+                    let entries = backlog.left_to_read(positions.sample(name));
                     if entries > 0 && source.keeps_partial_acks().await? != Some(false) {
                         settlement.workload.backlogs.push(entries);
                     }
@@ -192,7 +187,8 @@ impl LastSync<'_> {
             settlement.subscriptions.insert(name.clone(), settled);
         }
         if positions.retained_end().is_some() || !self.machines.is_empty() {
-            settlement.record = Some(self.record(source, positions, moved, census));
+            let remote = self.remote_usages(settlement.has_received).await?;
+            settlement.record = Some(self.record(source, positions, moved, census, remote));
         }
         Ok(settlement)
     }
@@ -216,11 +212,11 @@ impl LastSync<'_> {
         let mut inspections = BTreeMap::new();
         for (name, result) in synced {
             // After a failure, the switch reads the whole backlog.
-            if let (Some(source), Some(&flow_ms)) = (self.source, positions.flows.get(name))
+            if let (Some(source), Some(&sample)) = (self.source, positions.flows.get(name))
                 && !in_use.contains(name)
                 && positions.backlog(name) >= INSPECTED_ENTRIES_MIN
                 && let Ok(Some(backlog)) = self.batched_backlog(name, result).await
-                && let Ok(Some(inspection)) = backlog.inspect(source, self.remote, flow_ms).await
+                && let Ok(Some(inspection)) = backlog.inspect(source, self.remote, sample).await
             {
                 inspections.insert(name.clone(), inspection);
             }
@@ -240,8 +236,9 @@ impl LastSync<'_> {
         if in_use.contains(name) {
             return Ok(self.found.last_batch.is_some());
         }
-        let is_clean = positions.flows.get(name).is_some_and(|&flow_ms| {
-            flow_ms == 0 || self.inspections.get(name).is_some_and(|it| it.is_clean_at(flow_ms))
+        let is_clean = positions.flows.get(name).is_some_and(|&now| {
+            !now.is_used()
+                || self.inspections.get(name).is_some_and(|inspection| inspection.is_clean_at(now))
         });
         Ok(!is_clean && self.batched_backlog(name, result).await?.is_some())
     }
@@ -378,6 +375,7 @@ impl LastSync<'_> {
         positions: &Positions,
         mut moved: Vec<String>,
         census: &Census,
+        remote: Usages,
     ) -> Record {
         let Moves { custody, .. } = Moves::new(
             source,
@@ -408,16 +406,28 @@ impl LastSync<'_> {
         for name in moved {
             next.subscriptions.insert(name, Some(next.end));
         }
-        Record { custody, next, remote: self.remote_usages() }
+        Record { custody, next, remote }
     }
 
-    fn remote_usages(&self) -> Usages {
+    /// The counters must include georepl's own reads, or an undo would take those for an application's.
+    async fn remote_usages(&self, has_received: bool) -> Result<Usages, PulsarError> {
+        let is_switch = !self.is_read_only && self.applications != Applications::Running;
+        let reading = if has_received {
+            self.readings.remote.renewing()
+        } else {
+            self.readings.remote.clone()
+        };
+        let stats = match is_switch && !self.machines.is_empty() {
+            true => Some(self.remote.using(&reading).stats().await?),
+            false => None,
+        };
+        // The sync may have created a subscription since the reading.
+        let sample = |name: &str| {
+            Some(stats.as_ref()?.subscriptions.get(name).map(Sample::of).unwrap_or_default())
+        };
         let ledgers = self.view.map(|remote| remote.ledgers.clone()).unwrap_or_default();
-        Usages::of(
-            &ledgers,
-            self.machines.iter().map(|(name, it)| (name, it.acked())),
-            unix_time_ms(),
-        )
+        let cursors = self.machines.iter().map(|(name, machine)| (name, machine.acked()));
+        Ok(Usages::of(&ledgers, cursors, self.remote.admin().now_ms(), sample))
     }
 }
 

@@ -11,6 +11,7 @@ use super::custody::{Subject, Usages, after_failover};
 use super::records::Records;
 use super::subscriptions::Positions;
 use super::topic::Topic;
+use super::usage::Sample;
 use crate::pulsar::PulsarError;
 use crate::pulsar::client::address::topic_parts;
 use crate::pulsar::client::admin::offered;
@@ -57,7 +58,8 @@ impl Records {
         let mut usages = Usages::of(
             &stats.ledgers,
             cursors.map(|(name, it)| (name, &it.acked)),
-            failover.usage.flow_ms,
+            failover.usage.time_ms(),
+            |_| Some(Sample::default()),
         );
         usages.producers.end = End::at(stats.ledgers.start());
         let mut record = after_failover(Arrival::new(&self.source.name, 0), &usages);

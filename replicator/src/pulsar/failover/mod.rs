@@ -15,6 +15,7 @@ pub(super) mod workload;
 
 mod advance;
 pub(super) mod custody;
+mod usage;
 
 pub(super) mod replacement;
 mod report;

@@ -11,6 +11,7 @@ use super::records::Records;
 use super::report::{Record, Synced};
 use super::subscriptions::Positions;
 use super::topic::Topic;
+use super::usage::{Sample, Since, since};
 use crate::pulsar::PulsarError;
 use crate::pulsar::client::admin::TopicStats;
 use crate::pulsar::client::ledgers::{Ledgers, ORIGIN};
@@ -54,27 +55,25 @@ impl Doubt {
 }
 
 impl Departure {
-    /// `flow_ms` is when a consumer has last asked the source for messages.
-    pub(super) fn of(positions: &Positions, name: &str, moved: Move, flow_ms: u64) -> Self {
-        let Move { is_early, usage, .. } = moved;
-        let was_consumed = flow_ms > usage.flow_ms;
+    /// `now` has the counters of the source's subscription.
+    pub(super) fn of(positions: &Positions, name: &str, moved: Move, now: Sample) -> Self {
         let is_cleared =
-            positions.acked.contains_key(name) && positions.has_acked_since(name, usage);
-        // An unload opens a new ledger, and resets that time.
-        let may_be_unloaded =
-            flow_ms == 0 && positions.ledgers.end().ledger != usage.end.place().ledger;
-        let doubt = match moved.is_failover() {
-            true => Some(Doubt::FailedOver),
-            false => (is_cleared && may_be_unloaded).then_some(Doubt::Unloaded),
+            positions.acked.contains_key(name) && positions.has_acked_since(name, moved.usage);
+        let since =
+            since(moved.at_source(), now.in_ledger(positions.ledgers.end().ledger), is_cleared);
+        let doubt = match since {
+            _ if moved.is_failover() => Some(Doubt::FailedOver),
+            Since::Hidden(_) if is_cleared => Some(Doubt::Unloaded),
+            _ => None,
         };
-        Self { is_early, is_cleared, was_consumed, doubt }
+        Self { is_early: moved.is_early, is_cleared, was_consumed: since.is_used(), doubt }
     }
 
     /// In a partition that was added after the move.
     pub(super) fn inherited(positions: &Positions, name: &str) -> Self {
         let usage = Usage::at(positions.ledgers.start(), 0);
         let moved = Move { number: 0, is_early: true, usage, remote: None, has_returned: false };
-        Self::of(positions, name, moved, positions.flows.get(name).copied().unwrap_or(0))
+        Self::of(positions, name, moved, positions.sample(name))
     }
 }
 
@@ -107,8 +106,8 @@ impl<'a> Moves<'a> {
     pub(super) fn departures(&self) -> BTreeMap<String, Departure> {
         let mut departures = BTreeMap::new();
         for (name, moved) in self.custody.listed().chain(self.at_source()) {
-            let flow_ms = self.positions.flows.get(name).copied().unwrap_or(0);
-            departures.insert(name.clone(), Departure::of(self.positions, name, moved, flow_ms));
+            let now = self.positions.sample(name);
+            departures.insert(name.clone(), Departure::of(self.positions, name, moved, now));
         }
         departures
     }
@@ -157,7 +156,7 @@ impl<'a> Moves<'a> {
         for (name, moved) in self.at_source() {
             let now = stats.subscriptions.get(name);
             let departure =
-                Departure::of(self.positions, name, moved, now.map_or(0, |it| it.flow_ms));
+                Departure::of(self.positions, name, moved, now.map(Sample::of).unwrap_or_default());
             // The sync in the other direction also receives and acknowledges here.
             let has_acked = departure.is_cleared && !is_two_way;
             let has_stayed =
@@ -226,7 +225,7 @@ impl Record {
         usage: &BTreeMap<String, Usage>,
         is_early: bool,
     ) -> Result<(), PulsarError> {
-        let producers = Usage::at(self.next.end.place(), self.remote.producers.flow_ms);
+        let producers = Usage::at(self.next.end.place(), self.remote.producers.time_ms());
         let source = Usages { producers, subscriptions: usage.clone() };
         let after = self.custody.after_go(self.next.clone(), &source, &self.remote, is_early);
         records.store(&self.custody, &after).await

@@ -15,6 +15,7 @@ use super::clients::Clients;
 use super::machine::Scanned;
 use super::origin::TopicStart;
 use super::topic::Topic;
+use super::usage::Sample;
 use crate::message::Facts;
 use crate::pulsar::client::admin::{found, topic_path};
 use crate::pulsar::client::ledgers::ORIGIN;
@@ -62,8 +63,10 @@ impl Replacement {
         };
         let internals = self.topic.internal_stats().await?;
         let clients = Clients::of(&stats, self.topic.open_transactions(&stats).await?);
-        let delivering =
-            clients.subscriptions.iter().find(|name| stats.subscriptions[*name].delivered > 0);
+        let delivering = clients
+            .subscriptions
+            .iter()
+            .find(|name| Sample::with_deliveries(&stats.subscriptions[*name]).is_used());
         let has_anchor = stats.durable().any(|(name, _)| clients.others.contains(name));
         let replicator =
             clients.inbound.iter().map(|(cluster, _)| cluster).find(|name| **name != self.sender);

@@ -9,6 +9,7 @@ use super::advance::{Use, Watch};
 use super::arrival::Arrival;
 use super::custody::{Custody, Usages};
 use super::place_text;
+use super::usage::Sample;
 use super::workload::Workload;
 use crate::pulsar::client::acked::Acked;
 use crate::pulsar::client::ledgers::{Ledgers, ORIGIN};
@@ -183,8 +184,8 @@ impl Synced {
         self.watch.hold.is_some_and(|hold| hold.remote_use == Use::Consumed)
     }
 
-    /// Forgets its move and its hold. The remote's consumers up to `time_ms` no longer count.
-    pub(crate) fn resume(&mut self, time_ms: Option<u64>) {
+    /// Forgets its move and its hold. The clients that this sample of the remote shows no longer count.
+    pub(super) fn resume(&mut self, remote: Sample) {
         let Self { through, ahead, missing, unmatched, problem, is_transient, is_two_way, .. } =
             std::mem::take(self);
         *self = Self {
@@ -195,7 +196,7 @@ impl Synced {
             problem,
             is_transient,
             is_two_way,
-            watch: Watch::since(time_ms),
+            watch: Watch::since(remote),
             ..Self::default()
         };
     }

@@ -11,7 +11,8 @@ use super::late_topic::name_in_namespace;
 use super::machine::Scanned;
 use super::origin::TopicStart;
 use super::topic::Topic;
-use crate::message::{Facts, unix_time_ms};
+use super::usage::Sample;
+use crate::message::Facts;
 use crate::pulsar::client::admin::{COMPACTION_CURSOR, found};
 use crate::pulsar::client::ledgers::{Ledgers, ORIGIN};
 use crate::pulsar::remote::producer::has_replicator;
@@ -55,7 +56,8 @@ impl Standby {
             usages: Usages::of(
                 &internals.ledgers,
                 cursors.map(|(name, it)| (name, &it.acked)),
-                unix_time_ms(),
+                topic.admin().now_ms(),
+                |name| stats.subscriptions.get(name).map(Sample::of),
             ),
             record: view.arrival,
             is_two_way: view.sent_back.is_some(),

@@ -12,6 +12,7 @@ use super::clients::{Clients, is_carried, is_named_like_anchor};
 use super::origin::TopicStart;
 use super::report::{Failover, Synced};
 use super::topic::Topic;
+use super::usage::Sample;
 use crate::pulsar::client::acked::Acked;
 use crate::pulsar::client::admin::{
     COMPACTION_CURSOR, Creation, InternalStats, Reading, TopicStats, found,
@@ -33,7 +34,7 @@ pub struct Subscriptions {
     anchor: Option<String>,
     creation: Creation,
     shared: BTreeSet<String>,
-    flows: BTreeMap<String, u64>,
+    flows: BTreeMap<String, Sample>,
 }
 
 /// The mark-delete positions of a topic's subscriptions.
@@ -74,7 +75,7 @@ pub struct Positions {
     /// The cut-overs to this cluster, by their source.
     pub(super) arrivals: BTreeMap<String, Arrival>,
     /// When each subscription's consumer had last asked for messages, as of [`Subscriptions::clients`].
-    pub(super) flows: BTreeMap<String, u64>,
+    pub(super) flows: BTreeMap<String, Sample>,
     added: u64,
 }
 
@@ -188,11 +189,15 @@ impl Positions {
     /// By subscription.
     #[doc(hidden)]
     pub fn usage(&self) -> BTreeMap<String, Usage> {
-        let flow_ms = |name| self.flows.get(name).copied().unwrap_or(0);
         self.acked
             .iter()
-            .map(|(name, it)| (name.clone(), Usage::of(it, &self.ledgers, flow_ms(name))))
+            .map(|(name, it)| (name.clone(), Usage::of(it, &self.ledgers, self.sample(name))))
             .collect()
+    }
+
+    /// The subscription's counters, as of [`Subscriptions::clients`].
+    pub(super) fn sample(&self, subscription: &str) -> Sample {
+        self.flows.get(subscription).copied().unwrap_or_default()
     }
 
     /// Whether its whole backlog was published since the broker loaded the topic.
@@ -357,7 +362,7 @@ impl Subscriptions {
             subscriptions.map(|(name, it)| (name.clone(), is_carried(name, it))).collect();
         self.creation = stats.creation;
         self.flows =
-            stats.subscriptions.iter().map(|(name, it)| (name.clone(), it.flow_ms)).collect();
+            stats.subscriptions.iter().map(|(name, it)| (name.clone(), Sample::of(it))).collect();
         let shared = stats.subscriptions.iter().filter(|(_, it)| it.is_shared());
         self.shared = shared.map(|(name, _)| name.clone()).collect();
     }

@@ -260,7 +260,7 @@ impl SubscriptionSync {
             for (name, &consumed) in names {
                 let result = synced.entry(name.clone()).or_default();
                 if self.purpose.is_cutover {
-                    result.resume(None);
+                    result.resume(<_>::default());
                 }
                 pending.insert(
                     name.as_str(),

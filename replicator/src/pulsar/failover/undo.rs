@@ -1,5 +1,6 @@
 //! Finds out whether a partition's applications can stay at the source after a switch, and calls that off.
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use georepl_cursor::Place;
@@ -11,7 +12,9 @@ use super::machine::Scanned;
 use super::moves::Departure;
 use super::origin::TopicStart;
 use super::records::Records;
+use super::report::Synced;
 use super::subscriptions::Positions;
+use super::usage::{Obstacle, Sample, Since, since};
 use crate::message::Facts;
 use crate::pulsar::PulsarError;
 use crate::pulsar::client::admin::{InternalStats, TopicStats, found};
@@ -49,6 +52,17 @@ pub struct UndoPlan {
     pub others: Vec<String>,
     /// Each with its subscription.
     pub objections: Vec<(Option<String>, Objection)>,
+    /// The counters of the remote's subscriptions.
+    samples: BTreeMap<String, Sample>,
+}
+
+impl UndoPlan {
+    /// Makes a stored result forget a move that is called off, and the remote's clients so far.
+    pub fn resume(&self, name: &String, synced: &mut Synced) {
+        if synced.has_moved || self.subscriptions.contains(name) {
+            synced.resume(self.samples.get(name).copied().unwrap_or_default());
+        }
+    }
 }
 
 impl Records {
@@ -69,12 +83,25 @@ impl Records {
                 .filter(|it| !subscriptions.contains(it))
                 .collect(),
             subscriptions,
-            objections: Vec::new(),
+            ..UndoPlan::default()
         };
+        // An interrupted undo has removed the moves, and has not resumed the sync.
+        let stats = match self.remote.stats().await {
+            stats if plan.has_moves => stats?,
+            stats => match found(stats)? {
+                Some(stats) => stats,
+                None => return Ok(plan),
+            },
+        };
+        plan.samples = stats
+            .subscriptions
+            .iter()
+            .map(|(name, stats)| (name.clone(), Sample::of(stats)))
+            .collect();
         if !plan.has_moves {
             return Ok(plan);
         }
-        let (stats, internals) = (self.remote.stats().await?, self.remote.internal_stats().await?);
+        let internals = self.remote.internal_stats().await?;
         let Clients { producers, consumers, .. } = Clients::of(&stats, 0);
         if let Some(switch) = switch {
             let published = match switch.remote {
@@ -94,12 +121,7 @@ impl Records {
                 .filter(|it| it.0 == *name)
                 .map(|it| Objection::Consumer(it.1.clone()));
             let consumed = find_consumed(name, moved.remote, &stats, &internals);
-            let departure = Departure::of(
-                positions,
-                name,
-                moved,
-                positions.flows.get(name).copied().unwrap_or(0),
-            );
+            let departure = Departure::of(positions, name, moved, positions.sample(name));
             let is_cleared = !positions.acked.contains_key(name)
                 || (departure.is_cleared && !departure.was_consumed);
             let cleared = (is_cleared && !moved.is_failover()).then_some(Objection::Cleared);
@@ -153,10 +175,16 @@ fn find_consumed(
     };
     let (ledgers, end) = (&internals.ledgers, then.end.place());
     let has_acked = cursor.acked.backlog_as_of(ledgers, end) < then.backlog;
-    if now.delivered > 0 && now.flow_ms > then.flow_ms {
-        return Some(if has_acked { Objection::Consumed } else { Objection::Received });
+    let may_have_acked = has_acked || !ledgers.retains(end);
+    let now = Sample::with_deliveries(now).in_ledger(ledgers.end().ledger);
+    match since(then.sample_at_move(), now, may_have_acked) {
+        Since::Consumed if has_acked => Some(Objection::Consumed),
+        Since::Consumed | Since::Received => Some(Objection::Received),
+        Since::Hidden(Obstacle::Clock) => Some(Objection::Hidden),
+        // An unload also resets the acknowledgements of a part of a batch.
+        Since::Hidden(Obstacle::Unload | Obstacle::EarlierDelivery) => {
+            may_have_acked.then_some(Objection::Hidden)
+        }
+        Since::Unused | Since::Dropped => None,
     }
-    // Then only a TTL or a sync that was in flight has acknowledged. An unload opens a new ledger.
-    let is_undelivered = now.delivered == 0 && ledgers.end().ledger == end.ledger;
-    ((has_acked || !ledgers.retains(end)) && !is_undelivered).then_some(Objection::Hidden)
 }

@@ -4,6 +4,7 @@
 
 mod broker;
 mod capabilities;
+mod clock;
 mod error;
 mod internal_stats;
 mod pace;
@@ -60,6 +61,11 @@ pub(crate) struct Admin<'a> {
 impl<'a> Admin<'a> {
     pub(crate) fn of(config: &'a Settings) -> Self {
         Self { config, limit: None, remedy: None, reading: None }
+    }
+
+    /// The cluster's time in Unix milliseconds, as its last responses have shown it.
+    pub(crate) fn now_ms(self) -> u64 {
+        self.config.cache::<clock::Clock>().now_ms()
     }
 
     pub(crate) fn limited_by(self, limit: &'a Semaphore) -> Self {

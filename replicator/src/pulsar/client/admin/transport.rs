@@ -15,8 +15,10 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::{Instant, timeout};
 
+use super::clock::Clock;
 use super::error::{AdminError, Rejection};
 use super::paths::TRANSACTIONS;
+use crate::message::unix_time_ms;
 use crate::pulsar::client::address::{Address, admin_hosts};
 use crate::pulsar::client::error::{PulsarError, one_line};
 use crate::pulsar::client::http;
@@ -298,7 +300,9 @@ impl<'a> Transport<'a> {
             }
             send(http::Connection::open(self.config.dial(address).await?, address).await?).await
         };
+        let sent_ms = unix_time_ms();
         let response = self.config.in_time(address, exchange).await?;
+        self.config.cache::<Clock>().on_response(response.headers(), sent_ms);
         // A broker also returns 401 for a missing permission, but then gives a reason in JSON.
         let is_login = || {
             serde_json::from_slice::<Value>(response.body())

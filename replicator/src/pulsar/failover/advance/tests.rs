@@ -67,7 +67,7 @@ impl World {
     fn sync(&mut self, action: Action) {
         let remote = Remote {
             has_application: false,
-            flow_ms: self.remote_flow_ms,
+            sample: Sample::at(self.remote_flow_ms),
             is_past_sync: self
                 .watch
                 .is_past_sync(Some(place(self.synced)), Some(place(self.remote))),
@@ -78,8 +78,7 @@ impl World {
         if let Some(remote_use) = self.watch.on_remote(remote, self.history.len() as u64) {
             let Self { ledger, advanced_ms, expired, delivered, .. } = *self;
             let at = End::at(place(self.source));
-            let counters =
-                Counters { mark_delete: at, read: at, ledger, advanced_ms, expired, delivered };
+            let counters = Counters::at(at, ledger, [advanced_ms, expired, delivered]);
             let source = Source {
                 synced: place(self.synced),
                 mark_delete: at.place(),

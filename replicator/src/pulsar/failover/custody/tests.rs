@@ -89,7 +89,7 @@ fn latest_command_decides_and_no_subscription_lives_in_both_clusters() {
 #[test]
 fn failover_keeps_the_remotes_usage_until_a_move_back() {
     let since =
-        |it: &Custody| SUBJECTS.map(|subject| it.moved(subject).unwrap().remote.unwrap().flow_ms);
+        |it: &Custody| SUBJECTS.map(|subject| it.moved(subject).unwrap().remote.unwrap().time_ms());
     let first = run(Command::Failover, &Custody::default(), 1_000);
     assert_eq!(since(&run(Command::Failover, &first, 2_000)), [1_000; 3]);
     assert!(first.moved(Subject::Subscription("unknown")).is_some());
@@ -104,9 +104,16 @@ fn failover_keeps_the_remotes_usage_until_a_move_back() {
 #[test]
 fn stored_failover_is_stable() {
     let stored = r#"{"format":1,"topic":"t","created_ms":0,"end":"0:-1","subscriptions":{"first":null},"copies_end":"0:-1","moves":{"first":{"number":7,"is_early":false,"end":"0:-1","backlog":9223372036854775807,"flow_ms":7,"remote":{"end":"0:-1","backlog":0,"flow_ms":7}}},"switch":{"number":7,"is_early":false,"end":"0:-1","backlog":9223372036854775807,"flow_ms":7,"remote":{"end":"0:-1","backlog":0,"flow_ms":7}}}"#;
-    let record = after_failover(Arrival::new("t", 0), &usages(&["first"], 7));
-    assert_eq!(serde_json::from_str::<Arrival>(stored).unwrap(), record);
-    assert_eq!(serde_json::to_string(&record).unwrap(), stored);
+    let earlier: Arrival = serde_json::from_str(stored).unwrap();
+    assert_eq!(serde_json::to_string(&earlier).unwrap(), stored);
+
+    let current = r#"{"format":1,"topic":"t","created_ms":0,"end":"0:-1","subscriptions":{"first":null},"copies_end":"0:-1","moves":{"first":{"number":7,"is_early":false,"end":"0:-1","backlog":9223372036854775807,"flow_ms":7,"broker_ms":7,"remote":{"end":"0:-1","backlog":0,"flow_ms":7,"broker_ms":5}}},"switch":{"number":7,"is_early":false,"end":"0:-1","backlog":9223372036854775807,"flow_ms":7,"broker_ms":7,"remote":{"end":"0:-1","backlog":0,"flow_ms":7}}}"#;
+    let (name, acked) = ("first".to_owned(), Acked::new(ORIGIN, Vec::new()));
+    let remote =
+        Usages::of(&Ledgers::default(), [(&name, &acked)].into_iter(), 7, |_| Some(Sample::at(5)));
+    let record = after_failover(Arrival::new("t", 0), &remote);
+    assert_eq!(serde_json::from_str::<Arrival>(current).unwrap(), record);
+    assert_eq!(serde_json::to_string(&record).unwrap(), current);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::ops::Range;
 use futures::future::BoxFuture;
 use georepl_cursor::Place;
 
-use super::super::advance::{Counters, Remote, Source};
+use super::super::advance::{Remote, Source};
 use super::super::arrival::End;
 use super::super::custody::Subject;
 use super::super::machine::Machine;
@@ -14,8 +14,8 @@ use super::super::report::Synced;
 use super::super::runs::entries_in;
 use super::super::subscriptions::Positions;
 use super::super::topic::Topic;
+use super::super::usage::{Counters, Obstacle, Sample, Since, has_expired, since};
 use super::SubscriptionSync;
-use crate::message::unix_time_ms;
 use crate::pulsar::PulsarError;
 use crate::pulsar::client::admin::Reading;
 use crate::pulsar::client::ledgers::ORIGIN;
@@ -73,24 +73,25 @@ impl SubscriptionSync {
             let stats = there.stats().await?.subscriptions.remove(name);
             // What its consumers did there before they moved to the source does not count.
             let left = back.moved(Subject::Subscription(name));
-            let left_ms = left.map_or(0, |it| it.usage.flow_ms);
+            let sample = stats.as_ref().map(Sample::of).filter(|now| {
+                let since = left.map(|left| since(left.at_source(), *now, false));
+                matches!(since, None | Some(Since::Received | Since::Hidden(Obstacle::Clock)))
+            });
             let through = result
                 .through
                 .filter(|_| !result.has_moved)
                 .max(left.and_then(|it| Some(it.remote?.end.place())));
             let remote = Remote {
                 has_application: stats.as_ref().is_some_and(|it| it.has_application()),
-                flow_ms: stats
-                    .as_ref()
-                    .map(|it| it.flow_ms)
-                    .filter(|it| *it > left_ms)
-                    .unwrap_or(0),
+                sample: sample.unwrap_or_default(),
                 is_past_sync: result.watch.is_past_sync(through, machine.acked_through()),
-                has_expired: stats.is_some_and(|it| it.expired > 0),
+                has_expired: stats.as_ref().is_some_and(has_expired),
                 mark_delete: machine.acked().mark_delete,
                 is_at_start: view.ledgers.count(ORIGIN, machine.acked().mark_delete) == 0,
             };
-            let Some(remote_use) = result.watch.on_remote(remote, unix_time_ms()) else { continue };
+            let Some(remote_use) = result.watch.on_remote(remote, source.admin().now_ms()) else {
+                continue;
+            };
             let source = Source {
                 synced: result.through.unwrap_or(ORIGIN),
                 mark_delete: acked.mark_delete,
@@ -113,14 +114,13 @@ async fn read_counters(source: &Topic, name: &str) -> Result<Counters, PulsarErr
     };
     // A consumer that leaves moves the read position back.
     let acked = cursor.acked.ranges.last().map_or(cursor.acked.mark_delete, |it| it.end);
-    Ok(Counters {
-        mark_delete: End::at(cursor.acked.mark_delete),
-        read: End::at(cursor.read_position.map_or(ORIGIN, Place::before).max(acked)),
-        ledger: internals.ledgers.end().ledger.get(),
-        advanced_ms: stats.advanced_ms,
-        expired: stats.expired,
-        delivered: stats.delivered,
-    })
+    let read = cursor.read_position.map_or(ORIGIN, Place::before).max(acked);
+    Ok(Counters::new(
+        stats,
+        internals.ledgers.end().ledger,
+        End::at(cursor.acked.mark_delete),
+        End::at(read),
+    ))
 }
 
 fn count_open(machine: &Machine, range: &Range<Place>) -> u64 {
