@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::{FutureExt, TryStreamExt};
 use georepl_cursor::{Place, StartAt};
 use georepl_replicator::pulsar::__private::{
-    Applications, Contents, CutoverSync, Purpose, Readings, Replacement, delete_topic,
+    Applications, Contents, PartitionSync, Purpose, Readings, Replacement, delete_topic,
 };
 use georepl_replicator::pulsar::failover::Subscriptions;
 use georepl_replicator::pulsar::source::TopicState;
@@ -188,7 +188,7 @@ impl Recopy<'_> {
         }
         let sync = Purpose::REHEARSAL.sync(self.client, there, self.source.name());
         let (mut sync, readings) =
-            (CutoverSync(sync.two_way(self.source, partition, name)), Readings::default());
+            (PartitionSync(sync.two_way(self.source, partition, name)), Readings::default());
         let handover = HandoverPlan {
             globs: &["*".into()],
             left_out: Vec::new(),

@@ -19,10 +19,7 @@ pub use super::failover::moves::Doubt;
 pub use super::failover::records::Records;
 pub use super::failover::replacement::{Contents, Replacement, delete_topic};
 pub use super::failover::standby::Standby;
-pub use super::failover::sync::{
-    CutoverSync, Journal, Purpose, Round, advance_with, checkpoint_of, follow_replicator,
-    has_found_no_record,
-};
+pub use super::failover::sync::{Conditions, Journal, PartitionSync, Purpose};
 pub use super::failover::trace::{MovedFrom, Trace};
 pub use super::failover::undo::{Objection, UndoPlan};
 pub use super::failover::workload::ReadTimes;

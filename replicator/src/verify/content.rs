@@ -39,6 +39,7 @@ pub enum Unsearched {
 /// The key is [`Digest::of`], or [`Digest::of_send`] if compaction may have changed a batch. A
 /// producer's retry has the key of its first attempt, so a key can have several entries.
 #[derive(Debug)]
+#[cfg_attr(test, derive(Clone))]
 pub struct ContentIndex<T, K = Digest> {
     entries: HashMap<K, Vec<T>>,
     /// How many more it takes.

@@ -27,6 +27,7 @@ impl FirstSync {
 }
 
 #[derive(Debug, Default)]
+#[cfg_attr(test, derive(Clone))]
 pub(super) struct Foreign {
     pub(super) first: Option<FirstSync>,
     /// The ledgers that are not known to be the topic's, and whether a copy has followed the first sync.

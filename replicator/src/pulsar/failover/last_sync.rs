@@ -29,11 +29,11 @@ use crate::pulsar::wire::ServerError;
 const INSPECTED_ENTRIES_MIN: u64 = 32;
 
 /// The remote's topic, apart from its subscriptions' positions.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(super) struct RemoteView {
     pub(super) ledgers: Ledgers,
-    is_compacted: bool,
-    cursors: BTreeSet<String>,
+    pub(super) is_compacted: bool,
+    pub(super) cursors: BTreeSet<String>,
     /// How far georepl or Pulsar has replicated it to the source.
     pub(super) sent_back: Option<Place>,
     /// The record of an earlier cut-over in the same direction.

@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
+use super::arrival::Arrival;
 use super::custody::{Custody, Subject};
 use super::topic::Topic;
-use crate::pulsar::client::admin::found;
+use crate::pulsar::client::admin::{AdminError, found};
 use crate::pulsar::{PulsarError, PulsarRemote, PulsarSource};
 
 /// A partition and its copy.
+#[derive(Clone)]
 pub struct Records {
     pub(super) source: Topic,
     pub(super) remote: Topic,
@@ -64,6 +66,18 @@ impl Records {
                 topic = self.source.name,
                 "cannot mark the earlier move at the source: {error}"
             );
+        }
+        Ok(())
+    }
+
+    /// Stores the remote's record, unless it has changed since it was `read`.
+    pub(super) async fn replace(
+        &self,
+        read: Option<&Arrival>,
+        record: &Arrival,
+    ) -> Result<(), AdminError> {
+        if self.remote.arrival(&self.sender).await?.as_ref() == read {
+            self.remote.store_arrival(&self.sender, Some(record)).await?;
         }
         Ok(())
     }

@@ -27,6 +27,7 @@ use crate::verify::{ContentIndex, Digest, Provenance, RestoredEntries, Route, Se
 const SKIPPED_RUN_MAX: u64 = 8_192;
 
 /// What the scans have found for all subscriptions.
+#[cfg_attr(test, derive(Clone))]
 pub(super) struct Findings {
     /// The source's entries that are chunks.
     pub(super) chunks: BTreeSet<Position>,
@@ -46,6 +47,7 @@ pub(super) struct Findings {
 }
 
 /// What only a cut-over needs of the scans. It grows with the backlog.
+#[cfg_attr(test, derive(Clone))]
 pub(super) struct Census {
     /// The messages that were published to the remote.
     pub(super) local: Runs,
@@ -84,8 +86,8 @@ impl Census {
     }
 }
 
-impl Findings {
-    pub(super) fn new() -> Self {
+impl Default for Findings {
+    fn default() -> Self {
         Self {
             chunks: BTreeSet::new(),
             unmatched: Runs::new(ORIGIN),

@@ -10,6 +10,7 @@ const BYTES_MAX: usize = 2 << 20;
 
 /// Consecutive entries of one ledger.
 #[derive(Debug, Default)]
+#[cfg_attr(test, derive(Clone))]
 pub struct Tail {
     entries: Vec<Stored>,
     bytes: usize,

@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use georepl_cursor::{Place, Position};
-use georepl_replicator::pulsar::__private::{CutoverSync, History, Reading};
+use georepl_replicator::pulsar::__private::{History, PartitionSync, Reading};
 use georepl_replicator::pulsar::source::AnchorState;
 use georepl_replicator::pulsar::{PulsarRemote, PulsarSource, partition_of};
 use parking_lot::Mutex;
@@ -61,7 +61,7 @@ pub(super) struct Carried<'a> {
 /// It fetches every other fact again.
 #[derive(Default)]
 pub(super) struct Progress {
-    pub(super) sync: Option<CutoverSync>,
+    pub(super) sync: Option<PartitionSync>,
     pub(super) compared: Option<Compared>,
     /// A full comparison holds only until the remote trims.
     pub(super) remote_start: Option<Place>,

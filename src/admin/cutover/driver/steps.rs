@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use georepl_replicator::pulsar::__private::{
-    Activity, CutoverSync, Histories, History, Origins, Purpose, Reading, Readings, Tables, Tail,
+    Activity, Histories, History, Origins, PartitionSync, Purpose, Reading, Readings, Tables, Tail,
 };
 use georepl_replicator::pulsar::failover::{Compaction, Positions, Subscriptions};
 use georepl_replicator::pulsar::policies::Policies;
@@ -60,14 +60,14 @@ impl Run<'_> {
         Box::pin(partition.advance(phase)).await
     }
 
-    fn sync(&self, facts: &Facts) -> CutoverSync {
+    fn sync(&self, facts: &Facts) -> PartitionSync {
         let purpose = match self.request.mode {
             Mode::Rehearse => Purpose::REHEARSAL,
             Mode::DryRun => Purpose::DRY_RUN,
             Mode::Switch { .. } => Purpose::SWITCH,
         };
         let sync = purpose.sync(self.client, &facts.remote_topic, self.source.name());
-        CutoverSync(sync.two_way(self.source, &facts.topic, self.remote.name()))
+        PartitionSync(sync.two_way(self.source, &facts.topic, self.remote.name()))
     }
 }
 

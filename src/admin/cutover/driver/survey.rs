@@ -1,6 +1,6 @@
 //! Reads who is using a partition, in both clusters.
 
-use georepl_replicator::pulsar::__private::{CutoverSync, Doubt, Reading, Readings};
+use georepl_replicator::pulsar::__private::{Doubt, PartitionSync, Reading, Readings};
 use georepl_replicator::pulsar::failover::{Positions, Subscriptions};
 use georepl_replicator::pulsar::policies::{Policies, Resource, TERMINATED};
 use georepl_replicator::pulsar::source::AnchorState;
@@ -72,7 +72,7 @@ impl Run<'_> {
     pub(super) async fn survey_remote(
         &self,
         facts: &Facts,
-        sync: &mut CutoverSync,
+        sync: &mut PartitionSync,
         readings: &mut Readings,
         source: Option<&Positions>,
         anchor: Option<&AnchorState>,

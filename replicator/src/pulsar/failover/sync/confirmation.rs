@@ -35,7 +35,7 @@ const POLLS_MAX: u32 = 12;
 pub(super) const SEARCH_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// The wait for one subscription's cursor to show its acknowledgements.
-#[derive(Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Confirmation {
     acks: Acks,
     /// How often the cursor has lacked these acknowledgements.

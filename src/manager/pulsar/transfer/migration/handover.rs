@@ -1,7 +1,9 @@
 //! The last sync of a partition's subscriptions. It does not own the anchor, so a replication may be running.
 
 use georepl_cursor::Place;
-use georepl_replicator::pulsar::__private::{Applications, CutoverSync, Reading, Readings, Round};
+use georepl_replicator::pulsar::__private::{
+    Applications, Conditions, PartitionSync, Reading, Readings,
+};
 use georepl_replicator::pulsar::failover::{
     Clients, Failover, Positions, Settlement, Subscriptions,
 };
@@ -49,19 +51,19 @@ impl HandoverPlan<'_> {
     /// Carries the positions and the individual acknowledgements.
     pub(crate) async fn run(
         self,
-        sync: &mut CutoverSync,
+        sync: &mut PartitionSync,
         source: &mut Subscriptions,
     ) -> Result<Handover, Error> {
         let anchor = self.anchor.map_or_else(|| Anchor::planned(ORIGIN), Anchor::stored);
         let mut positions = self.positions(source, &anchor, &self.readings.source).await?;
-        let round = Round {
+        let conditions = Conditions {
             applications: self.applications,
             in_use: &self.in_use(&positions),
             first_sync: anchor.first_sync(),
             readings: self.readings,
         };
         let mut synced = anchor.notes.subscriptions.clone();
-        let mut settlement = sync.settle(&positions, &mut synced, round).await?;
+        let mut settlement = sync.settle(&positions, &mut synced, conditions).await?;
         if let Some(problem) =
             synced.values().find_map(|it| it.problem.as_ref().filter(|_| it.is_transient))
         {

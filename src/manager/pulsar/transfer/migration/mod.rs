@@ -12,9 +12,7 @@ use std::convert::Infallible;
 use async_trait::async_trait;
 use georepl_cursor::{Place, StartAt};
 use georepl_replicator::Source;
-use georepl_replicator::pulsar::__private::{
-    Origins, Records, bound_read_backs, follow_replicator,
-};
+use georepl_replicator::pulsar::__private::{Origins, PartitionSync, Records, bound_read_backs};
 use georepl_replicator::pulsar::failover::{Compaction, Positions, SubscriptionSync};
 use georepl_replicator::pulsar::policies::{Origin, Policies, Resource};
 use georepl_replicator::pulsar::source::Omissions;
@@ -128,8 +126,11 @@ impl PulsarTransfer for Migration<'_> {
             Mirror::new(job, source, Compaction::new(source, topic, client, &job.remote_topic()));
         let unswitched = Unswitched::default();
         if !job.remote.carry.subscriptions.is_empty() {
-            let mut sink = Box::new(SyncSink { sync: self.sync(), unswitched: unswitched.clone() });
-            follow_replicator(&mut sink.sync, cursor, Notes::of(cursor).await.copies).await;
+            let mut sink = Box::new(SyncSink {
+                sync: PartitionSync(self.sync()),
+                unswitched: unswitched.clone(),
+            });
+            sink.sync.follow_replicator(cursor, Notes::of(cursor).await.copies).await;
             let follower = metadata.follower.insert(Follower::new(job, source, cursor, sink));
             let prepared = async {
                 target::create_topic(job).await?;

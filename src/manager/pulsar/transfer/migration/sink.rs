@@ -2,9 +2,9 @@
 
 use async_trait::async_trait;
 use futures::{FutureExt, TryFutureExt};
-use georepl_replicator::pulsar::__private::{advance_with, checkpoint_of, has_found_no_record};
+use georepl_replicator::pulsar::__private::PartitionSync;
 use georepl_replicator::pulsar::PulsarCursor;
-use georepl_replicator::pulsar::failover::{Positions, SubscriptionSync};
+use georepl_replicator::pulsar::failover::Positions;
 
 use super::super::parts::follower::{Results, Round, Sink};
 use super::activity::Unswitched;
@@ -12,7 +12,7 @@ use crate::error::Error;
 use crate::source::pulsar::{Anchor, Notes};
 
 pub(super) struct SyncSink {
-    pub(super) sync: SubscriptionSync,
+    pub(super) sync: PartitionSync,
     pub(super) unswitched: Unswitched,
 }
 
@@ -34,10 +34,10 @@ impl Sink for SyncSink {
             let stored = Notes::update(cursor, |notes| notes.subscriptions = unfinished);
             stored.map_err(|error| error.to_string()).boxed()
         };
-        advance_with(sync, positions, results, &journal).await;
+        sync.advance_with(positions, results, &journal).await;
         let has_succeeded = results.values().all(|result| result.problem.is_none());
         // A sync without subscriptions does not read the remote.
-        self.unswitched.set(has_succeeded && !results.is_empty() && has_found_no_record(sync));
+        self.unswitched.set(has_succeeded && !results.is_empty() && sync.has_found_no_record());
         Notes::update(cursor, |notes| notes.first_sync = *sync.first_sync()).await?;
         if round == Round::Last && has_succeeded {
             Box::pin(sync.find_partial_acks(results)).await?;
@@ -46,6 +46,6 @@ impl Sink for SyncSink {
     }
 
     fn update_notes(&self, notes: &mut Notes) {
-        notes.copies = checkpoint_of(&self.sync);
+        notes.copies = self.sync.checkpoint();
     }
 }

@@ -1,7 +1,8 @@
-//! What only a cut-over asks of a sync.
+//! What georepl's own replications and cut-overs ask of a sync, beyond its released methods.
 
 use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
 
 use georepl_cursor::Place;
 
@@ -9,16 +10,22 @@ use super::super::arrival::Usage;
 use super::super::batches::Applications;
 use super::super::clients::Clients;
 use super::super::foreign::FirstSync;
+use super::super::indexes::Indexes;
 use super::super::last_sync::{LastSync, RemoteView};
 use super::super::moves::{Departure, Moves};
 use super::super::report::{Settlement, Synced};
 use super::super::scans::Census;
 use super::super::subscriptions::Positions;
-use super::SubscriptionSync;
-use crate::pulsar::PulsarError;
+use super::confirmation::PERIODIC;
+use super::{Journal, Purpose, SubscriptionSync};
 use crate::pulsar::client::admin::{Reading, Readings, found};
 use crate::pulsar::client::ledgers::ORIGIN;
+use crate::pulsar::index::checkpoint::Checkpoint;
+use crate::pulsar::index::receipts::Receipts;
+use crate::pulsar::index::registry::register;
 use crate::pulsar::read::tail::Tail;
+use crate::pulsar::{PulsarCursor, PulsarError};
+use crate::session::Source;
 
 /// The remote's topic before a handover.
 #[derive(Debug)]
@@ -32,12 +39,12 @@ pub struct RemoteState {
     pub departures: BTreeMap<String, Departure>,
 }
 
-/// A sync whose steps share readings.
+/// A sync with the methods that may change in any release.
 #[derive(Debug)]
-pub struct CutoverSync(pub SubscriptionSync);
+pub struct PartitionSync(pub SubscriptionSync);
 
 /// The conditions of one handover.
-pub struct Round<'a> {
+pub struct Conditions<'a> {
     /// Whether they may use the source.
     pub applications: Applications,
     /// It leaves the batches of these subscriptions alone, because reading them would disturb a consumer.
@@ -48,7 +55,47 @@ pub struct Round<'a> {
     pub readings: &'a Readings,
 }
 
-impl CutoverSync {
+/// Beside a replicator.
+impl PartitionSync {
+    /// Makes a two-way sync read only the entries that the cursor's replicator has not seen. Call it before that starts.
+    pub async fn follow_replicator(
+        &mut self,
+        cursor: &PulsarCursor,
+        checkpoint: Option<Checkpoint>,
+    ) {
+        self.purpose.timing = PERIODIC;
+        let Some(echoes) = cursor.record_echoes().await else { return };
+        let source =
+            Source { cluster: self.sender.clone(), topic: self.remote.name.as_str().into() };
+        let receipts = Arc::default();
+        register::<Receipts>(&self.remote.cluster, source, &receipts);
+        self.indexes = Some(Indexes { receipts, echoes, checkpoint, is_restored: false });
+    }
+
+    /// As [`SubscriptionSync::advance`]. It acknowledges an advance only once the `journal` has stored that.
+    pub async fn advance_with(
+        &mut self,
+        positions: &Positions,
+        synced: &mut BTreeMap<String, Synced>,
+        journal: &Journal<'_>,
+    ) {
+        let purpose = self.purpose;
+        self.run_round(purpose, (positions, synced), Reading::default(), Some(journal)).await;
+    }
+
+    /// Store it with the anchor, for the next [`follow_replicator`](Self::follow_replicator).
+    pub fn checkpoint(&self) -> Option<Checkpoint> {
+        self.indexes.as_ref()?.checkpoint.clone()
+    }
+
+    /// Whether the remote's topic had no record of a cut-over when the sync last read it.
+    pub fn has_found_no_record(&self) -> bool {
+        self.state.latest.as_ref().is_some_and(|remote| remote.arrival.is_none())
+    }
+}
+
+/// In a cut-over, whose steps share readings.
+impl PartitionSync {
     /// As [`SubscriptionSync::clients`].
     pub async fn clients(&mut self, reading: &Reading) -> Result<Clients, PulsarError> {
         self.0.clients_in(reading).await
@@ -65,13 +112,13 @@ impl CutoverSync {
 
     /// How far the remote's topic was replicated to the source, when it was last read.
     pub fn sent_back(&self) -> Option<Place> {
-        self.0.latest.as_ref()?.sent_back
+        self.0.state.latest.as_ref()?.sent_back
     }
 
     /// What the scans since the last call have read of the remote. It is empty unless it ends where the topic does.
     pub fn take_tail(&mut self) -> Tail {
-        let tail = self.0.found.census.as_mut().map(|it| std::mem::take(&mut it.tail));
-        let last = self.0.latest.as_ref().and_then(|remote| remote.ledgers.last());
+        let tail = self.0.state.found.census.as_mut().map(|it| std::mem::take(&mut it.tail));
+        let last = self.0.state.latest.as_ref().and_then(|remote| remote.ledgers.last());
         tail.filter(|it| it.last() == last).unwrap_or_default()
     }
 
@@ -80,13 +127,13 @@ impl CutoverSync {
         &mut self,
         positions: &Positions,
         synced: &mut BTreeMap<String, Synced>,
-        round: Round<'_>,
+        conditions: Conditions<'_>,
     ) -> Result<Settlement, PulsarError> {
-        self.0.settle_in(positions, synced, round).await
+        self.0.settle_in(positions, synced, conditions).await
     }
 }
 
-impl Deref for CutoverSync {
+impl Deref for PartitionSync {
     type Target = SubscriptionSync;
 
     fn deref(&self) -> &SubscriptionSync {
@@ -94,7 +141,7 @@ impl Deref for CutoverSync {
     }
 }
 
-impl DerefMut for CutoverSync {
+impl DerefMut for PartitionSync {
     fn deref_mut(&mut self) -> &mut SubscriptionSync {
         &mut self.0
     }
@@ -115,13 +162,13 @@ impl SubscriptionSync {
         source: Option<&Positions>,
         readings: &mut Readings,
     ) -> Result<Option<RemoteState>, PulsarError> {
-        self.latest = None;
+        self.state.latest = None;
         let remote = self.remote.using(&readings.remote);
         let Some((view, stats)) = found(RemoteView::read(&remote, &self.sender).await)? else {
             return Ok(None);
         };
         let records = self.records();
-        let view = self.latest.insert(view);
+        let view = self.state.latest.insert(view);
         // The source's positions must include what the remote has sent back by now.
         if view.sent_back.is_some() {
             readings.source = Reading::default();
@@ -159,9 +206,9 @@ impl SubscriptionSync {
     ) -> Result<Settlement, PulsarError> {
         self.examine_everything();
         self.purpose.is_cutover = true;
-        let (first_sync, readings) = (self.found.foreign.first, &Readings::default());
+        let (first_sync, readings) = (self.state.found.foreign.first, &Readings::default());
         let applications = if is_live { Applications::Running } else { Applications::Stopped };
-        self.settle_in(positions, synced, Round { applications, in_use, first_sync, readings })
+        self.settle_in(positions, synced, Conditions { applications, in_use, first_sync, readings })
             .await
     }
 
@@ -169,18 +216,19 @@ impl SubscriptionSync {
         &mut self,
         positions: &Positions,
         synced: &mut BTreeMap<String, Synced>,
-        round: Round<'_>,
+        conditions: Conditions<'_>,
     ) -> Result<Settlement, PulsarError> {
-        let Round { applications, in_use, first_sync, readings } = round;
+        let Conditions { applications, in_use, first_sync, readings } = conditions;
         let is_live = applications == Applications::Running;
-        let sent_back = self.latest.as_ref().and_then(|remote| remote.sent_back);
-        let is_first = self.found.census.is_none();
-        self.found.foreign.first = first_sync;
-        self.next_audit = None;
-        self.copied_end = None;
-        self.audits.clear();
-        self.found.census.get_or_insert_with(|| Census::new((ORIGIN, ORIGIN)));
-        self.advance_in(positions, synced, !is_live, readings.remote.clone(), None).await;
+        let sent_back = self.state.latest.as_ref().and_then(|remote| remote.sent_back);
+        let is_first = self.state.found.census.is_none();
+        self.state.found.foreign.first = first_sync;
+        self.state.next_audit = None;
+        self.state.copied_end = None;
+        self.state.audits.clear();
+        self.state.found.census.get_or_insert_with(|| Census::new((ORIGIN, ORIGIN)));
+        let purpose = Purpose { carries_individual: !is_live, ..self.purpose };
+        self.run_round(purpose, (positions, synced), readings.remote.clone(), None).await;
         if synced.values().any(|result| result.is_transient) {
             return Ok(Settlement::default());
         }

@@ -1,0 +1,158 @@
+//! What a sync knows of the remote's subscriptions, from one round to the next. It does no I/O.
+//!
+//! A remote that was restored from a snapshot gives the positions of its lost copies to other messages. A sync that kept
+//! its knowledge of those copies would acknowledge messages that no consumer has had.
+
+use std::collections::BTreeMap;
+
+use georepl_cursor::{Place, Position};
+use tokio::time::Instant;
+
+use super::super::audit::Audit;
+use super::super::last_sync::RemoteView;
+use super::super::machine::{Acked, Machine};
+use super::super::report::Synced;
+use super::super::runs::entries_in;
+use super::super::scans::{Census, Findings};
+use super::super::subscriptions::Positions;
+use crate::pulsar::client::ledgers::ORIGIN;
+
+/// One partition's state.
+#[derive(Default)]
+#[cfg_attr(test, derive(Clone))]
+pub(super) struct State {
+    /// By subscription.
+    pub(super) machines: BTreeMap<String, Machine>,
+    pub(super) audits: BTreeMap<String, Audit>,
+    /// The audits get at most a tenth of the time.
+    pub(super) next_audit: Option<Instant>,
+    pub(super) found: Findings,
+    /// The first entry that an open transaction at the remote has kept from the last scan.
+    pub(super) hidden: Option<Position>,
+    /// The remote's end when everything was first examined. All copies are before it.
+    pub(super) copied_end: Option<Place>,
+    /// When the remote's topic was created, in Unix milliseconds.
+    pub(super) created_ms: Option<u64>,
+    /// The remote's topic when it was last read.
+    pub(super) latest: Option<RemoteView>,
+    /// A cursor is new or has moved back since the last scan, as that of a rebuilt cluster would.
+    pub(super) doubts_copies: bool,
+}
+
+/// Why the scans have to start again.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Invalidation {
+    /// The remote's topic was deleted and created again.
+    Recreated,
+    /// The remote has lost entries, or has reused a position.
+    LostEntries,
+    /// A cut-over has not read the topics since they were compacted up to these places, of the source and of the remote.
+    Compacted((Place, Place)),
+}
+
+impl State {
+    pub(super) fn invalidate(&mut self, cause: Invalidation) {
+        self.machines.clear();
+        match cause {
+            Invalidation::Recreated => self.found = Findings::default(),
+            Invalidation::LostEntries => {}
+            Invalidation::Compacted(horizons) => self.found.census = Some(Census::new(horizons)),
+        }
+    }
+
+    /// Returns whether the remote's cursor has moved back. `synced` is where an earlier round has ended.
+    pub(super) fn on_cursor(
+        &mut self,
+        name: &str,
+        cursor: Acked,
+        positions: &Positions,
+        synced: Option<Place>,
+        runs_max: usize,
+    ) -> bool {
+        let is_new = !self.machines.contains_key(name);
+        let machine = self
+            .machines
+            .entry(name.into())
+            .or_insert_with(|| Machine::new(cursor.clone(), synced, runs_max));
+        machine.on_individual(positions.individual_acks(name).to_vec(), Vec::new());
+        let has_moved_back = !is_new && machine.on_cursor(cursor);
+        if is_new || has_moved_back {
+            self.doubts_copies |= self.found.last_copy.is_some();
+            self.audits.remove(name);
+        }
+        self.next_audit.take_if(|_| is_new);
+        has_moved_back
+    }
+
+    /// In a cut-over, tells the machines what an earlier one has moved in the other direction.
+    pub(super) fn take_back(
+        &mut self,
+        positions: &Positions,
+        remote_name: &str,
+        remote_topic: &str,
+    ) {
+        let (Some(census), Some(arrival)) =
+            (&self.found.census, positions.arrivals.get(remote_name))
+        else {
+            return;
+        };
+        if census.has_unplaced_echo || !arrival.is_from(remote_topic, self.created_ms.unwrap_or(0))
+        {
+            return;
+        }
+        for (name, machine) in &mut self.machines {
+            machine.on_handed_over(
+                census.replicable.before(arrival.handed_over(name)),
+                arrival.copies_end.place(),
+            );
+        }
+    }
+
+    /// The acknowledgements of chunks are always carried, because Pulsar's Shared dispatcher stops
+    /// at a chunk whose first chunk is acknowledged.
+    pub(super) fn choose_carried(&mut self, positions: &Positions, carries_individual: bool) {
+        let chunks = &mut self.found.chunks;
+        let consumed = positions.mark_deletes.values().min();
+        chunks.retain(|chunk| consumed.is_some_and(|end| Place::after(*chunk) > *end));
+        for (name, machine) in &mut self.machines {
+            let Some(acked) = positions.acked.get(name) else { continue };
+            let later = chunks.iter().filter(|chunk| Place::before(**chunk) >= acked.mark_delete);
+            let consumed = later.filter(|chunk| acked.contains(**chunk));
+            let carried = match carries_individual {
+                true => acked.ranges.clone(),
+                false => {
+                    consumed.map(|chunk| Place::before(*chunk)..Place::after(*chunk)).collect()
+                }
+            };
+            machine.on_individual(acked.ranges.clone(), carried);
+        }
+    }
+
+    /// The end of the compacted history, if a subscription is before it and both clusters have it only
+    /// in their compacted ledgers. A cut-over compares those.
+    pub(super) fn shared_history(&self, name: &str, positions: &Positions) -> Option<Place> {
+        let (machine, end) = (self.machines.get(name)?, positions.history_end());
+        let is_shared = positions.mark_deletes[name] == ORIGIN
+            && positions.skipped.is_none()
+            && positions.replicated >= end
+            && self.latest.as_ref()?.replays_to(machine)
+            && machine.deliverable().all(|run| run.start >= end);
+        is_shared.then_some(end)
+    }
+
+    /// For a subscription that needs no further acknowledgement. `earlier` is the previous sync's result.
+    pub(super) fn result(&self, name: &str, consumed: Place, earlier: &Synced) -> Synced {
+        let machine = &self.machines[name];
+        let through = match self.hidden {
+            _ if earlier.watch.hold.is_some() => earlier.through.unwrap_or(ORIGIN).min(consumed),
+            Some(_) => self.found.last_copy.max(earlier.through).unwrap_or(ORIGIN).min(consumed),
+            None => consumed,
+        };
+        let mut result = Synced { watch: earlier.watch.clone(), ..Synced::through(through) };
+        result.watch.on_synced();
+        result.ahead = machine.acked_through().filter(|place| *place > consumed);
+        let unmatched = self.found.unmatched.ranges();
+        result.unmatched = entries_in(unmatched.flat_map(|run| machine.acked().open_parts(run)));
+        result
+    }
+}
