@@ -235,13 +235,10 @@ impl Undo<'_> {
 
     async fn call_off(&self, topic: &str, plan: &UndoPlan) -> Result<(), Error> {
         let records = self.records(topic);
-        let had_moves = records.undo(self.stage).await?;
+        records.undo(self.stage).await?;
         forget_switch(self.source, topic, self.remote.name(), plan).await?;
-        // A sync may have been adding late copies to the record.
-        if had_moves {
-            records.undo(self.stage).await?;
-        }
-        Ok(())
+        // A replication may have been adding late copies to the record, or giving a new topic its first record.
+        Ok(records.undo(self.stage).await?)
     }
 }
 

@@ -182,12 +182,6 @@ impl Arrival {
         self.topic == topic && [0, created_ms].contains(&self.created_ms)
     }
 
-    /// A failover also keeps a rebuilt source away.
-    pub(super) fn applies_to(&self, topic: &str, created_ms: u64) -> bool {
-        self.is_from(topic, created_ms)
-            || self.switch.is_some_and(|it| it.is_failover() && !it.has_returned)
-    }
-
     pub(super) fn has_moved(&self, subscription: &str) -> bool {
         matches!(self.subscriptions.get(subscription), Some(Some(_)))
     }

@@ -3,10 +3,13 @@
 //!
 //! Each cluster records the moves that have arrived there, and the higher number wins. A command
 //! needs only one write to take effect. `docs/design/subscriptions.md` has the diagram.
+//!
+//! Without the record, a sync would take a clean-up of the old cluster for consumption, and drop the new one's backlog.
 
 use std::collections::BTreeMap;
 
-use super::arrival::{Arrival, Move, Usage};
+use super::arrival::{Arrival, End, Move, Usage};
+use super::report::Synced;
 use super::usage::Sample;
 use crate::pulsar::client::acked::Acked;
 use crate::pulsar::client::ledgers::{Ledgers, ORIGIN};
@@ -43,6 +46,19 @@ pub(super) struct Usages {
     pub(super) subscriptions: BTreeMap<String, Usage>,
 }
 
+/// The copies that a replication has sent since a switch.
+pub(super) struct LateCopies<'a> {
+    /// The source's topic, and when it was created.
+    pub(super) topic: (&'a str, u64),
+    /// The place after the last original, and the place after the last copy.
+    pub(super) end: End,
+    pub(super) copies_end: End,
+    /// All subscriptions of the source.
+    pub(super) subscriptions: Vec<&'a String>,
+    /// The sync's results for those that have moved.
+    pub(super) results: &'a BTreeMap<String, Synced>,
+}
+
 impl Usages {
     /// For the remote. `time_ms` is by its clock, and `sample` has a subscription's counters.
     pub(super) fn of<'a>(
@@ -62,6 +78,21 @@ impl Usages {
 }
 
 impl Custody {
+    /// Leaves out a remote's record that is about another `topic`, or about an earlier one of that name. A failover also
+    /// keeps a rebuilt source away. `created_ms` is `None` if the source lacks the topic.
+    pub(super) fn new(
+        forth: Option<Arrival>,
+        back: Option<Arrival>,
+        topic: &str,
+        created_ms: Option<u64>,
+    ) -> Self {
+        let applies = |record: &Arrival| {
+            created_ms.is_none_or(|created_ms| record.is_from(topic, created_ms))
+                || recorded_switch(record).is_some_and(Move::is_failover)
+        };
+        Self { forth: forth.filter(applies), back }
+    }
+
     /// The move that has taken it to the remote. `None` while the source is in charge.
     pub(super) fn moved(&self, subject: Subject<'_>) -> Option<Move> {
         let is_latest = |it: &Move| it.number >= self.next_number(subject);
@@ -125,6 +156,28 @@ impl Custody {
                 Some(new(Subject::Producers, source.producers, first.unwrap_or(remote.producers)));
         }
         Self { forth: Some(next), back: self.back.clone() }.with_returns()
+    }
+
+    /// The remote's record that also hands over the late copies, if there are any. The remote trims those once they are
+    /// consumed, and a move back would then repeat their originals.
+    pub(super) fn after_late_copies(&self, late: &LateCopies<'_>) -> Option<Arrival> {
+        self.moved(Subject::Producers)?;
+        let record = self.forth.clone().filter(|record| record.end < late.end)?;
+        let mut record = record.of_topic(late.topic.0, late.topic.1);
+        record.end = late.end;
+        record.copies_end = record.copies_end.max(late.copies_end);
+        for &name in &late.subscriptions {
+            let was_synced = |result: &Synced| {
+                result.missing == 0 && (result.through.is_some() || record.has_moved(name))
+            };
+            let has_all =
+                record.moves.contains_key(name) && late.results.get(name).is_some_and(was_synced);
+            let handed_over = record.subscriptions.entry(name.clone()).or_default();
+            if has_all {
+                *handed_over = Some(late.end);
+            }
+        }
+        Some(record)
     }
 
     /// The producers' move, if it is in force and belongs to the stage.
@@ -207,6 +260,23 @@ pub(super) fn after_failover(mut record: Arrival, remote: &Usages) -> Arrival {
     record
 }
 
+/// The first record of a `topic` that joins the failover of its namespace. Its subscriptions get every copy, unless the
+/// replication `has_skipped` entries.
+pub(super) fn after_late_topic(topic: &str, remote: &Usages, has_skipped: bool) -> Arrival {
+    let mut record = after_failover(Arrival::new(topic, 0), remote);
+    // The record must not outrank a move back that has already looked for it.
+    record.moves.values_mut().chain(&mut record.switch).for_each(|moved| moved.number = 1);
+    if !has_skipped {
+        record.subscriptions.values_mut().for_each(|end| *end = Some(End::at(ORIGIN)));
+    }
+    record
+}
+
+/// The producers' move, for a caller that has only the remote's record. `None` once a move back has marked it.
+pub(super) fn recorded_switch(record: &Arrival) -> Option<Move> {
+    last(record, Subject::Producers).filter(|moved| !moved.has_returned)
+}
+
 fn last(record: &Arrival, subject: Subject<'_>) -> Option<Move> {
     match subject {
         Subject::Subscription(name) => record.moves.get(name).copied(),
@@ -220,3 +290,5 @@ fn last(record: &Arrival, subject: Subject<'_>) -> Option<Move> {
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod writers;

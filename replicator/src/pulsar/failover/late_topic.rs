@@ -6,8 +6,8 @@ use hyper::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::arrival::{Arrival, End};
-use super::custody::{Subject, Usages, after_failover};
+use super::arrival::End;
+use super::custody::{Subject, Usages, after_late_topic};
 use super::records::Records;
 use super::subscriptions::Positions;
 use super::topic::Topic;
@@ -15,7 +15,6 @@ use super::usage::Sample;
 use crate::pulsar::PulsarError;
 use crate::pulsar::client::address::topic_parts;
 use crate::pulsar::client::admin::offered;
-use crate::pulsar::client::ledgers::ORIGIN;
 
 /// The source's name follows it.
 const PROPERTY: &str = "georepl.failed-over-with.";
@@ -62,14 +61,8 @@ impl Records {
             |_| Some(Sample::default()),
         );
         usages.producers.end = End::at(stats.ledgers.start());
-        let mut record = after_failover(Arrival::new(&self.source.name, 0), &usages);
-        // It must not outrank a move back that has already read the record.
-        record.moves.values_mut().chain(&mut record.switch).for_each(|it| it.number = 1);
-        if positions.skipped.is_none() {
-            // They will get every copy.
-            record.subscriptions.values_mut().for_each(|it| *it = Some(End::at(ORIGIN)));
-        }
-        Ok(self.remote.store_arrival(&self.sender, Some(&record)).await?)
+        let record = after_late_topic(&self.source.name, &usages, positions.skipped.is_some());
+        Ok(self.replace(None, &record).await?)
     }
 
     /// A role that may not read the namespace could not write a record either.

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use georepl_cursor::Place;
 
 use super::arrival::{Arrival, End, Move, Usage};
-use super::custody::{Custody, Subject, Usages};
+use super::custody::{Custody, LateCopies, Subject, Usages};
 use super::records::Records;
 use super::report::{Record, Synced};
 use super::subscriptions::Positions;
@@ -90,11 +90,11 @@ impl<'a> Moves<'a> {
         remote_name: &str,
         at_remote: Option<&'a Arrival>,
     ) -> Self {
-        let forth =
-            at_remote.filter(|it| it.applies_to(&source.name, positions.start.created_ms)).cloned();
+        let back = positions.arrivals.get(remote_name).cloned();
+        let created_ms = Some(positions.start.created_ms);
         Self {
             positions,
-            custody: Custody { forth, back: positions.arrivals.get(remote_name).cloned() },
+            custody: Custody::new(at_remote.cloned(), back, &source.name, created_ms),
         }
     }
 
@@ -116,33 +116,21 @@ impl<'a> Moves<'a> {
         self.at_source().next().is_some()
     }
 
-    /// The record that also hands over the copies that have arrived since the switch, if there are any. The
-    /// remote trims them once they are consumed, and a move back would then repeat their originals.
+    /// As [`Custody::after_late_copies`].
     pub(super) fn with_late_copies(
         &self,
         topic: &str,
         results: &BTreeMap<String, Synced>,
         remote: &Ledgers,
     ) -> Option<Arrival> {
-        self.custody.moved(Subject::Producers)?;
         let Positions { published, start, mark_deletes, unselected, .. } = self.positions;
-        let end = End::at(Place::after((*published)?));
-        let record = self.custody.forth.clone().filter(|it| it.end < end)?;
-        let mut record = record.of_topic(topic, start.created_ms);
-        record.end = end;
-        record.copies_end =
-            record.copies_end.max(End::at(remote.last().map_or(ORIGIN, Place::after)));
-        for name in mark_deletes.keys().chain(unselected) {
-            let was_synced =
-                |it: &Synced| it.missing == 0 && (it.through.is_some() || record.has_moved(name));
-            let has_all =
-                record.moves.contains_key(name) && results.get(name).is_some_and(was_synced);
-            let handed_over = record.subscriptions.entry(name.clone()).or_default();
-            if has_all {
-                *handed_over = Some(end);
-            }
-        }
-        Some(record)
+        self.custody.after_late_copies(&LateCopies {
+            topic: (topic, start.created_ms),
+            end: End::at(Place::after((*published)?)),
+            copies_end: End::at(remote.last().map_or(ORIGIN, Place::after)),
+            subscriptions: mark_deletes.keys().chain(unselected).collect(),
+            results,
+        })
     }
 
     /// What a sync reports in place of moving them. The `stats` are the source's.

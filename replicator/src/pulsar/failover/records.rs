@@ -1,8 +1,13 @@
-//! Reads and writes the records of a partition's moves in both clusters.
+//! Reads and writes the records of a partition's moves in both clusters. No other file writes one.
+//!
+//! Pulsar has no conditional write, so a writer could bring back a move that an undo has called off since its read.
+//! `custody/writers.rs` has the interleavings, and `docs/guarantees.md` the windows that remain.
 
 use std::sync::Arc;
 
-use super::arrival::Arrival;
+use serde_json::json;
+
+use super::arrival::{Arrival, PROPERTY};
 use super::custody::{Custody, Subject};
 use super::topic::Topic;
 use crate::pulsar::client::admin::{AdminError, found};
@@ -46,21 +51,19 @@ impl Records {
             return Ok(Custody::default());
         };
         let created_ms = found(self.source.created_ms().await)?;
-        let applies = created_ms.is_none_or(|it| forth.applies_to(&self.source.name, it));
-        Ok(Custody {
-            forth: applies.then_some(forth),
-            back: self.source.arrival(&self.remote_name).await?,
-        })
+        let back = self.source.arrival(&self.remote_name).await?;
+        Ok(Custody::new(Some(forth), back, &self.source.name, created_ms))
     }
 
+    /// For GO and an undo.
     pub(super) async fn store(&self, before: &Custody, after: &Custody) -> Result<(), PulsarError> {
         if after.forth != before.forth {
-            self.remote.store_arrival(&self.sender, after.forth.as_ref()).await?;
+            store_arrival(&self.remote, &self.sender, after.forth.as_ref()).await?;
         }
         // Without this write, an undo of the next failover only finds the cluster used.
         if after.back != before.back
             && let Err(error) =
-                self.source.store_arrival(&self.remote_name, after.back.as_ref()).await
+                store_arrival(&self.source, &self.remote_name, after.back.as_ref()).await
         {
             tracing::warn!(
                 topic = self.source.name,
@@ -70,14 +73,14 @@ impl Records {
         Ok(())
     }
 
-    /// Stores the remote's record, unless it has changed since it was `read`.
+    /// For a replication: stores the remote's record, unless that has changed since it was `read`.
     pub(super) async fn replace(
         &self,
         read: Option<&Arrival>,
         record: &Arrival,
     ) -> Result<(), AdminError> {
         if self.remote.arrival(&self.sender).await?.as_ref() == read {
-            self.remote.store_arrival(&self.sender, Some(record)).await?;
+            store_arrival(&self.remote, &self.sender, Some(record)).await?;
         }
         Ok(())
     }
@@ -89,5 +92,28 @@ impl Records {
             remote: self.remote.first_partition()?,
             ..self
         })
+    }
+}
+
+/// A failover has no source to ask, and replaces whatever the remote has.
+pub(super) async fn store_failover(
+    remote: &Topic,
+    sender: &str,
+    record: &Arrival,
+) -> Result<(), AdminError> {
+    store_arrival(remote, sender, Some(record)).await
+}
+
+/// `None` removes the record.
+async fn store_arrival(
+    topic: &Topic,
+    from: &str,
+    arrival: Option<&Arrival>,
+) -> Result<(), AdminError> {
+    let admin = topic.admin().if_denied(Some("make the role an administrator of the tenant"));
+    let key = format!("{PROPERTY}{from}");
+    match arrival {
+        Some(arrival) => admin.set_property(&topic.name, &key, &json!(arrival).to_string()).await,
+        None => admin.remove_property(&topic.name, &key).await,
     }
 }

@@ -5,6 +5,7 @@ use std::fmt;
 use georepl_cursor::Place;
 
 use super::arrival::Arrival;
+use super::custody::recorded_switch;
 use super::topic::Topic;
 use crate::pulsar::client::admin::{AdminError, Quota, found, permitted};
 use crate::pulsar::client::ledgers::ORIGIN;
@@ -91,8 +92,9 @@ impl RoundTrip {
         let created_ms = self.source.created_ms().await?;
         let arrival = self.remote.arrivals(&stats).await?.remove(&self.sender);
         // Without a move back, a copy after the switch came from an anchor that is missing now.
-        let end = |it: Arrival| {
-            it.switch.filter(|it| !it.has_returned).map_or(it.end, |it| it.usage.end).place()
+        let end = |record: Arrival| {
+            let switch = recorded_switch(&record).filter(|_| record.switch.is_some());
+            switch.map_or(record.end, |switch| switch.usage.end).place()
         };
         Ok(arrival.filter(|it| it.is_from(&self.source.name, created_ms)).map(end))
     }

@@ -5,11 +5,12 @@ use std::ops::ControlFlow;
 
 use super::arrival::Arrival;
 use super::clients::is_carried;
-use super::custody::{Custody, Subject, Usages, after_failover};
+use super::custody::{Usages, after_failover, recorded_switch};
 use super::last_sync::RemoteView;
 use super::late_topic::name_in_namespace;
 use super::machine::Scanned;
 use super::origin::TopicStart;
+use super::records::store_failover;
 use super::topic::Topic;
 use super::usage::Sample;
 use crate::message::Facts;
@@ -92,8 +93,7 @@ impl Standby {
 
     /// Whether it has had its GO or its failover.
     pub fn is_switched(&self) -> bool {
-        let custody = Custody { forth: self.record.clone(), back: None };
-        custody.moved(Subject::Producers).is_some_and(|it| !it.has_returned)
+        self.record.as_ref().and_then(recorded_switch).is_some()
     }
 
     /// Makes the topics that arrive in its namespace later follow its failover.
@@ -105,10 +105,7 @@ impl Standby {
     pub async fn fail_over(&self, original: &str) -> Result<(), PulsarError> {
         let mut record = self.record.clone().unwrap_or_else(|| Arrival::new(original, 0));
         record.is_two_way |= self.is_two_way;
-        Ok(self
-            .topic
-            .store_arrival(&self.sender, Some(&after_failover(record, &self.usages)))
-            .await?)
+        Ok(store_failover(&self.topic, &self.sender, &after_failover(record, &self.usages)).await?)
     }
 }
 

@@ -11,7 +11,7 @@ use hyper::{Method, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
-use super::arrival::{Arrival, PROPERTY};
+use super::arrival::Arrival;
 use super::machine::Scanned;
 use super::origin::TopicStart;
 use crate::message::{Facts, Frame};
@@ -109,22 +109,6 @@ impl Topic {
     pub(super) async fn arrival(&self, from: &str) -> Result<Option<Arrival>, AdminError> {
         let properties = self.admin().find(&topic_resource(&self.name, "properties")?).await?;
         Ok(properties.and_then(|it| Arrival::all_in(&it).remove(from)))
-    }
-
-    /// `None` removes the record.
-    pub(super) async fn store_arrival(
-        &self,
-        from: &str,
-        arrival: Option<&Arrival>,
-    ) -> Result<(), AdminError> {
-        let admin = self.admin().if_denied(Some("make the role an administrator of the tenant"));
-        let key = format!("{PROPERTY}{from}");
-        match arrival {
-            Some(arrival) => {
-                admin.set_property(&self.name, &key, &json!(arrival).to_string()).await
-            }
-            None => admin.remove_property(&self.name, &key).await,
-        }
     }
 
     /// A partition that no client has used has none.

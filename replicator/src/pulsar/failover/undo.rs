@@ -132,11 +132,10 @@ impl Records {
         Ok(plan)
     }
 
-    /// Returns whether the record had a move of this stage.
-    pub async fn undo(&self, stage: Stage<'_>) -> Result<bool, PulsarError> {
+    /// Removes the moves of this stage, if the record has any.
+    pub async fn undo(&self, stage: Stage<'_>) -> Result<(), PulsarError> {
         let before = self.read().await?;
-        let after = before.after_undo(stage);
-        self.store(&before, &after).await.map(|()| after.forth != before.forth)
+        self.store(&before, &before.after_undo(stage)).await
     }
 
     async fn find_published(

@@ -15,7 +15,7 @@ enum Command {
     UndoEarly,
 }
 
-fn usages(names: &[&str], time_ms: u64) -> Usages {
+pub(super) fn usages(names: &[&str], time_ms: u64) -> Usages {
     let usage = Usage::at(ORIGIN, time_ms);
     Usages {
         producers: usage,

@@ -293,7 +293,7 @@ impl Round {
         // What its consumers did there before they moved to the source does not count.
         let left = back.moved(Subject::Subscription(name));
         let since_left = left.map(|left| since(left.at_source(), usage.sample, false));
-        let has_returned =
+        let counts_clients =
             matches!(since_left, None | Some(Since::Received | Since::Hidden(Obstacle::Clock)));
         let through = result
             .through
@@ -302,7 +302,7 @@ impl Round {
         let mark_delete = machine.acked().mark_delete;
         let remote = Remote {
             has_application: usage.has_application,
-            sample: if has_returned { usage.sample } else { Sample::default() },
+            sample: if counts_clients { usage.sample } else { Sample::default() },
             is_past_sync: result.watch.is_past_sync(through, machine.acked_through()),
             has_expired: usage.has_expired,
             mark_delete,
