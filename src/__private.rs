@@ -14,12 +14,19 @@ pub use crate::finding::{
     split,
 };
 use crate::manager::assess::{Reason, paused};
-use crate::manager::{Manager, NameMap, Pattern, Progress, Remote, Snapshot, selection};
+use crate::manager::{
+    Manager, NameMap, Pattern, Progress, Remote, Replication, Snapshot, selection,
+};
 pub use crate::source::Carry;
 
 /// For the commands that are suggested without a report's selection.
 pub fn scope(manager: &Manager) -> Scope {
     Scope { source: manager.address().as_deref().map(Into::into), ..Scope::default() }
+}
+
+/// After a single run, what an operator has to do about applications that are in the wrong cluster.
+pub fn advice(replication: &Replication) -> Vec<Finding> {
+    replication.final_advice()
 }
 
 pub fn unowned(manager: &Manager) -> Option<String> {

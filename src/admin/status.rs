@@ -247,7 +247,7 @@ impl Admin {
     }
 
     fn describe_warning(&self, warning: &Finding) -> String {
-        let text = warning.text(self.manager.address().as_deref());
+        let text = warning.line(self.manager.address().as_deref());
         match (&warning.subject.topic, &warning.subject.remote) {
             (Some(topic), Some(remote)) => format!("topic {topic}, remote {remote}: {text}"),
             (Some(topic), None) => format!("topic {topic}: {text}"),
@@ -341,7 +341,7 @@ impl Admin {
         warnings.extend(self.manager.unconfirmed(&topic, &unpaused));
         let mut cursors = Vec::from_iter(record.cursors.into_iter().map(CursorStatus::of));
         for (remote, stored, found) in replications {
-            warnings.extend(stored.warning.clone().map(|it| it.topic(&*topic).remote(&*remote)));
+            warnings.extend(stored.warnings.iter().cloned());
             let reason = (found.state == State::Blocked).then_some(found.detail);
             // It has no cursor to show.
             if stored.lacks_position && stored.cursor.mark_delete.is_none() {

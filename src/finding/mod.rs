@@ -103,6 +103,14 @@ impl Finding {
         steps.iter().fold(self.detail.clone(), |text, step| format!("{text}; {step}"))
     }
 
+    /// As [`text`](Self::text), after the subscription if the finding has one.
+    pub(crate) fn line(&self, source: Option<&str>) -> String {
+        match &self.subject.subscription {
+            Some(name) => format!("subscription {name}: {}", self.text(source)),
+            None => self.text(source),
+        }
+    }
+
     fn identity(&self) -> &str {
         self.cause.variant.as_ref().unwrap_or(&self.detail)
     }

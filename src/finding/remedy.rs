@@ -35,6 +35,9 @@ pub enum Remedy {
         to: Option<String>,
         options: Vec<String>,
     },
+    Failover {
+        options: Vec<String>,
+    },
     Undo {
         options: Vec<String>,
     },
@@ -129,6 +132,9 @@ impl Target<'_> {
             Remedy::Replicate { to: None, .. } => {
                 format!("to replicate to the address in ${}", self.variable())
             }
+            Remedy::Failover { .. } => {
+                format!("only if the applications have moved to {remote}{}", self.address_hint())
+            }
             Remedy::Undo { .. } => {
                 format!("only if the applications stay at the source{}", self.address_hint())
             }
@@ -173,6 +179,16 @@ impl Target<'_> {
             Remedy::Replicate { to, options } => {
                 let topics = self.selector(None)?;
                 Some(vec![self.to_remote(("replicate", "--all"), topics, to.as_deref(), options)])
+            }
+            Remedy::Failover { options } => {
+                // A replication is connected, or nothing would have found the consumer.
+                let options = [&options[..], &["--yes".into()]].concat();
+                Some(vec![self.to_remote(
+                    ("failover", "--match=*"),
+                    self.selector(None)?,
+                    None,
+                    &options,
+                )])
             }
             Remedy::Undo { options } => {
                 // A pattern also covers the policies of the namespaces without topics.

@@ -12,6 +12,7 @@ use super::remote::{Quota, Remote};
 use super::replication::{Phase, Replication};
 use super::watermarks::RemoteWatch;
 use crate::error::Error;
+use crate::finding::Finding;
 use crate::source::{Link, TopicSource};
 
 pub(crate) struct Job {
@@ -60,6 +61,13 @@ impl Job {
             self.quota.log_limit.admit(topic, format!("replication failed: {cause}"))
         {
             tracing::warn!(topic, remote, "{line}");
+        }
+    }
+
+    /// Logs a finding with its commands, for the first few topics that have it.
+    pub(super) fn log_advice(&self, finding: &Finding) {
+        if let Some(detail) = self.quota.log_limit.admit(self.topic(), finding.detail.clone()) {
+            self.log_notice(&self.replication.describe(&Finding { detail, ..finding.clone() }));
         }
     }
 

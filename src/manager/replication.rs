@@ -81,6 +81,8 @@ struct Last {
     stalled_owner: Option<Box<ReplicationRecord>>,
     accepted_gap: Option<String>,
     notices: Vec<&'static str>,
+    /// The advice at the end of a run that has succeeded.
+    final_advice: Vec<Finding>,
     pulsar: PulsarState,
 }
 
@@ -95,10 +97,10 @@ pub(super) struct PulsarState {
     /// What an open transaction at a Pulsar source keeps from the running replicator.
     pub(super) transaction: Option<String>,
     pub(super) evicted: Option<Box<Evicted>>,
-    /// A subscription that is ahead at the remote.
-    pub(super) warning: Option<String>,
+    /// A subscription that is ahead at the remote, or whose consumer is in the wrong cluster.
+    pub(super) misplaced: Option<Box<Finding>>,
     /// What uses the source after a switch.
-    pub(super) activity: Option<&'static str>,
+    pub(super) activity: Option<Box<Finding>>,
     pub(super) repeats: Vec<String>,
     /// When it found that the remote keeps a backlog only for some time.
     pub(super) expiry_checked: Option<std::time::Instant>,
@@ -482,9 +484,31 @@ impl Replication {
     }
 
     pub(super) fn warnings(&self) -> Vec<String> {
-        let Last { pulsar, accepted_gap, .. } = &self.0.state.borrow().last;
-        let others = pulsar.warning.iter().chain(accepted_gap).cloned();
-        pulsar.activity.map(Into::into).into_iter().chain(others).collect()
+        let mut warnings =
+            Vec::from_iter(self.advice().iter().map(|finding| self.describe(finding)));
+        warnings.extend(self.0.state.borrow().last.accepted_gap.clone());
+        warnings
+    }
+
+    /// What an operator has to do about applications that are in the wrong cluster.
+    fn advice(&self) -> Vec<Finding> {
+        let PulsarState { activity, misplaced, .. } = &self.0.state.borrow().last.pulsar;
+        activity.iter().chain(misplaced).map(|finding| Finding::clone(finding)).collect()
+    }
+
+    /// The end of the replicator discards its findings, and `replicate` reports these after that.
+    pub(super) fn keep_advice(&self) {
+        let advice = self.advice();
+        self.0.state.send_modify(|state| state.last.final_advice = advice);
+    }
+
+    pub(crate) fn final_advice(&self) -> Vec<Finding> {
+        self.0.state.borrow().last.final_advice.clone()
+    }
+
+    /// One line with the commands that an operator can paste.
+    pub(super) fn describe(&self, finding: &Finding) -> String {
+        finding.line(self.0.state.borrow().address.as_deref())
     }
 
     /// What a replication that has succeeded has left out by design.

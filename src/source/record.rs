@@ -70,8 +70,8 @@ pub(crate) struct ReplicationRecord {
     pub(crate) gap: Option<Gap>,
     /// Why the subscriptions, the schemas or the policies were not copied. Those of kind `Unreachable` may pass.
     pub(crate) sync_problems: Vec<Error>,
-    /// It fails `status`, although the replication works.
-    pub(crate) warning: Option<Finding>,
+    /// These fail `status`, although the replication works.
+    pub(crate) warnings: Vec<Finding>,
     /// The entries that the remote or the source has lost, until an operator resolves that.
     pub(crate) loss: Option<Finding>,
     /// Another topic has shown that the remote has lost data, and this process is still asking about the others.

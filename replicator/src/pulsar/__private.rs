@@ -18,6 +18,7 @@ use super::failover::machine::{Ledgers, Machine as SyncMachine};
 pub use super::failover::moves::Doubt;
 pub use super::failover::records::Records;
 pub use super::failover::replacement::{Contents, Replacement, delete_topic};
+pub use super::failover::report::Misplaced;
 pub use super::failover::standby::Standby;
 pub use super::failover::sync::{Conditions, Journal, PartitionSync, Purpose};
 pub use super::failover::trace::{MovedFrom, Trace};

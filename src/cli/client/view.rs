@@ -162,7 +162,8 @@ mod tests {
             Remedy::Replicate { to: None, .. } => {
                 Remedy::Replicate { to: Some("/my data/east".into()), options }
             }
-            Remedy::Replicate { .. } => Remedy::Undo { options },
+            Remedy::Replicate { .. } => Remedy::Failover { options: options[..2].into() },
+            Remedy::Failover { .. } => Remedy::Undo { options },
             Remedy::Undo { .. } => Remedy::Clear,
             Remedy::Clear => Remedy::Remove,
             Remedy::Remove => Remedy::RemoveIfDrained,

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use georepl::__private::{Finding, group};
+use georepl::__private::{Finding, advice, group, scope};
 use georepl::manager::{Manager, Options, Progress, Remote, Replication};
 use georepl::{Error, ErrorKind};
 use serde_json::json;
@@ -178,7 +178,12 @@ impl<'a> Group<'a> {
             findings
                 .extend(notices.map(|it| Finding::new("notice", it).topic(replication.topic())));
         }
-        group(&findings).iter().flat_map(|it| it.lines(usize::MAX)).collect()
+        let mut warnings =
+            Vec::from_iter(group(&findings).iter().flat_map(|it| it.lines(usize::MAX)));
+        let (misplaced, scope) =
+            (Vec::from_iter(self.started().flat_map(advice)), scope(self.manager));
+        warnings.extend(group(&misplaced).iter().map(|alike| alike.summary(&scope)));
+        warnings
     }
 
     fn add(&mut self, topic: String, options: Options) {

@@ -1,5 +1,6 @@
 //! A Pulsar cluster as a source. Its state is in the cluster, so operations work from any process.
 
+mod advice;
 mod anchor;
 mod drained;
 mod notes;
@@ -26,6 +27,7 @@ use georepl_replicator::{Change, Replicator, SchemaSource};
 use georepl_storage::{Advice, EntryId, LedgerId};
 use wildmatch::WildMatch;
 
+pub(crate) use self::advice::SwitchAdvice;
 pub(crate) use self::anchor::{Anchor, OPEN_GAP, Obstacle, describe_gap};
 pub(crate) use self::notes::{
     Notes, RestoreWatch, UNREAD, clear_stall, pair_of, place_of, record_stall,
@@ -115,9 +117,7 @@ impl TopicSource for ClusterSource {
         let mut replications = BTreeMap::new();
         for (remote, anchor) in anchors {
             let activity = match depth == Depth::Everything {
-                true => {
-                    Box::pin(switch::describe_activity(&self.0, topic, &remote, &anchor)).await?
-                }
+                true => Some(Box::pin(switch::activity(&self.0, topic, &remote, &anchor)).await?),
                 false => None,
             };
             let evicted = Some(evicted(&anchor)).filter(|it| *it > 0);
@@ -133,9 +133,11 @@ impl TopicSource for ClusterSource {
                 && notes.is_stalled_by("remote-not-writable");
             let refill = has_lost_all.then(|| Remedy::Seek { to: "earliest".into() });
             let options = super::RunOptions::of(&progress);
-            let undo = Remedy::Undo { options: options.mapping(topic) };
+            let advice = SwitchAdvice::new((topic, &remote), &options);
             let mut record = ReplicationRecord {
-                warning: activity.map(|it| Finding::new("after-switch", it).remedy(undo)),
+                warnings: Vec::from_iter(
+                    activity.and_then(|activity| advice.on_activity(activity)),
+                ),
                 cursor: CursorRecord { name, mark_delete, backlog, error: None },
                 lacks_position: !is_recorded,
                 has_unreported: !notes.operations.is_empty() || notes.skipped > 0,
@@ -166,9 +168,16 @@ impl TopicSource for ClusterSource {
             let globs = &record.options.carry.subscriptions;
             if depth == Depth::Everything && !(notes.subscriptions.is_empty() && globs.is_empty()) {
                 let unchecked = progress.loss.map_or(notes.unsynced, |_| Some(ORIGIN));
+                let mut misplaced = advice.on_results(&notes.subscriptions);
                 let subscriptions = Subscriptions::of(&self.0, topic);
                 let costs = failover(subscriptions, (notes.subscriptions, globs), unchecked, place);
                 record.subscriptions = Box::pin(costs).await?;
+                // The source may have deleted a subscription since its last sync.
+                misplaced.retain(|finding| {
+                    let name = finding.subject.subscription.as_ref();
+                    record.subscriptions.iter().any(|cost| Some(&cost.subscription) == name)
+                });
+                record.warnings.extend(misplaced);
             }
             replications.insert(remote, record);
         }

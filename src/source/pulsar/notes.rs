@@ -211,20 +211,6 @@ impl Notes {
         matches!(self.restore, RestoreWatch::Found(_))
     }
 
-    pub(crate) const fn describe_activity(&self) -> Option<&'static str> {
-        match self.after_switch {
-            Activity { has_client: true, .. } => Some(
-                "an application has used the source since the switch; stop it, or call the switch off with \
-                 georepl cutover --undo",
-            ),
-            Activity { has_messages: true, .. } => Some(
-                "the source has got messages since the switch, and only a running replication copies them; move their \
-                 producer, or call the switch off with georepl cutover --undo",
-            ),
-            _ => None,
-        }
-    }
-
     /// One that needs an operator comes before a transient one.
     pub(crate) fn subscription_problem(&self) -> Option<Error> {
         let results = self.subscriptions.iter();

@@ -29,12 +29,12 @@ pub(crate) async fn note_go(
 }
 
 /// Asks the source after GO, unless a replication does.
-pub(super) async fn describe_activity(
+pub(super) async fn activity(
     source: &PulsarSource,
     topic: &str,
     remote: &str,
     state: &AnchorState,
-) -> Result<Option<&'static str>, Error> {
+) -> Result<Activity, Error> {
     let mut anchor = Anchor::stored(state);
     let is_watched = state.owner.is_some()
         && anchor.notes.paused_for().is_none()
@@ -49,7 +49,7 @@ pub(super) async fn describe_activity(
             anchor.notes.after_switch.has_messages = true;
         }
     }
-    Ok(anchor.notes.describe_activity())
+    Ok(anchor.notes.after_switch)
 }
 
 /// Makes an anchor forget a switch that was called off. Its replication restarts, and syncs at once.

@@ -18,7 +18,7 @@ pub(super) mod custody;
 mod usage;
 
 pub(super) mod replacement;
-mod report;
+pub(super) mod report;
 
 mod clients;
 mod topic;

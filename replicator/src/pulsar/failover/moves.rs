@@ -162,6 +162,7 @@ impl<'a> Moves<'a> {
                     through,
                     missing: earlier.get(name).map_or(0, |it| it.missing),
                     has_moved: true,
+                    is_early: moved.is_early,
                     has_stayed,
                     may_have_stayed,
                     is_growing,

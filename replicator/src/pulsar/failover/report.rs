@@ -44,6 +44,9 @@ pub struct Synced {
     /// A cut-over has ended its sync.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_moved: bool,
+    /// That cut-over has left the producers at the source.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_early: bool,
     /// A consumer has used it at the source since that cut-over.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_stayed: bool,
@@ -142,36 +145,68 @@ pub struct Settled {
     pub in_flight: u64,
 }
 
+/// How a subscription's consumer is not where georepl expects it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Misplaced {
+    /// The sync keeps an advance from a subscription that has had its own consumer at the remote.
+    Held,
+    /// A consumer has used the source since the move.
+    Stayed {
+        /// The subscription has moved ahead of the producers.
+        is_early: bool,
+        /// An unload hides whether that was a consumer.
+        is_hidden: bool,
+    },
+    /// The subscription has failed over before its first sync.
+    Stranded,
+    /// The subscription has moved ahead of the producers, and its backlog at the source grows.
+    Growing,
+}
+
+impl Misplaced {
+    /// The one that needs an operator most.
+    pub fn of(synced: &Synced) -> Option<Self> {
+        let stayed = |is_hidden| Self::Stayed { is_early: synced.is_early, is_hidden };
+        let found = [
+            (synced.is_held(), Self::Held),
+            (synced.has_stayed, stayed(false)),
+            (synced.is_stranded, Self::Stranded),
+            (synced.may_have_stayed, stayed(true)),
+            (synced.is_growing, Self::Growing),
+        ];
+        found.into_iter().find_map(|(applies, misplaced)| applies.then_some(misplaced))
+    }
+
+    /// Names no command, because only a report knows its arguments.
+    pub const fn describe(self) -> &'static str {
+        match self {
+            Self::Held => {
+                "the source has dropped entries that no consumer is known to have acknowledged; the remote keeps \
+                 them, because it has had its own consumer; fail over if that has moved, and otherwise \
+                 reset the subscription at the remote to the earliest message, and unload the topic there"
+            }
+            Self::Stayed { is_hidden: false, .. } => {
+                "a consumer has stayed at the source after the switch; stop it, or call the switch off"
+            }
+            Self::Stayed { is_hidden: true, .. } => {
+                "the source has acknowledged entries since the cut-over, and an unload hides whether a consumer has \
+                 stayed; if one has, call the switch off, and otherwise delete the subscription there"
+            }
+            Self::Stranded => {
+                "it was not synced before the failover, so a consumer at the remote may have started after its \
+                 backlog; reset it there and clear it at the source, or leave that backlog for the move back"
+            }
+            Self::Growing => {
+                "the backlog of a moved subscription grows at the source; delete the subscription there"
+            }
+        }
+    }
+}
+
 impl Synced {
     /// What an operator has to do, because a consumer is not where georepl expects it.
     pub fn warning(&self) -> Option<&'static str> {
-        if self.is_held() {
-            return Some(
-                "the source has dropped entries that no consumer is known to have acknowledged; the remote keeps \
-                 them, because it has had its own consumer; run georepl failover if that has moved, and otherwise \
-                 reset the subscription at the remote to the earliest message, and unload the topic there",
-            );
-        }
-        if self.has_stayed {
-            return Some(
-                "a consumer has stayed at the source after the switch; stop it, or call the switch off with georepl cutover --undo",
-            );
-        }
-        if self.is_stranded {
-            return Some(
-                "it was not synced before the failover, so a consumer at the remote may have started after its \
-                 backlog; reset it there and clear it at the source, or leave that backlog for the move back",
-            );
-        }
-        if self.may_have_stayed {
-            return Some(
-                "the source has acknowledged entries since the cut-over, and an unload hides whether a consumer has \
-                 stayed; if one has, run georepl cutover --undo, and otherwise delete the subscription there",
-            );
-        }
-        self.is_growing.then_some(
-            "the backlog of a moved subscription grows at the source; delete the subscription there",
-        )
+        Misplaced::of(self).map(Misplaced::describe)
     }
 
     /// Whether the sync keeps an advance from the remote.

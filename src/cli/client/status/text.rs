@@ -1,6 +1,7 @@
 //! Writes the report of `status` for people.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -48,8 +49,9 @@ pub(super) fn write(out: &mut dyn Write, report: &Status, view: &View) -> io::Re
         writeln!(out, "no topics")?;
     }
 
-    view.findings(out, "", &findings(topics))?;
-    view.findings(out, "warning: ", &warnings_of_status(report))?;
+    let warnings = warnings_of_status(report);
+    view.findings(out, "", &findings(topics, &warnings))?;
+    view.findings(out, "warning: ", &warnings)?;
     Ok(if report.healthy { Health::Healthy } else { Health::Unhealthy })
 }
 
@@ -84,7 +86,8 @@ fn storage(out: &mut dyn Write, report: &Status, view: &View) -> io::Result<()> 
     Ok(())
 }
 
-fn findings(topics: &[TopicStatus]) -> Vec<Finding> {
+/// Leaves out what one of the `warnings` says with its remedy.
+fn findings(topics: &[TopicStatus], warnings: &[Finding]) -> Vec<Finding> {
     let (mut found, mut cursors) = (Vec::new(), Vec::new());
     for it in topics {
         let refusal = it.reason.iter().map(|why| Finding::new(&it.state, why).context(&it.state));
@@ -105,7 +108,13 @@ fn findings(topics: &[TopicStatus]) -> Vec<Finding> {
             found.push(finding);
         }
     }
+    let warned = BTreeSet::from_iter(warnings.iter().map(statement));
+    found.retain(|finding| !warned.contains(&statement(finding)));
     found
+}
+
+fn statement(finding: &Finding) -> (Option<&str>, Option<&str>, &str) {
+    (finding.subject.topic.as_deref(), finding.subject.subscription.as_deref(), &finding.detail)
 }
 
 fn severity(cursor: &CursorStatus) -> [u64; 2] {

@@ -155,7 +155,7 @@ fn only_a_consumers_advance_reaches_a_subscription_that_was_used_without_a_failo
     route.produce(&used, 6..7);
     route.consume(&used, "app --count 1");
     route.sync("");
-    assert!(route.status(1).contains("georepl failover"));
+    assert!(route.status(1).contains("georepl failover --from"));
     assert_eq!(route.blocked(""), ["unchecked"]);
     assert_eq!([&used, &standby].map(|it| route.backlog("east", it)), [4, 0]);
 

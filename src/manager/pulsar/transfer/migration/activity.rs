@@ -11,9 +11,11 @@ use georepl_replicator::source::LogSource;
 use tokio::time::{sleep, timeout};
 
 use crate::error::Error;
+use crate::finding::Finding;
 use crate::manager::job::Job;
 use crate::manager::pulsar::alarm::Alarm;
-use crate::source::pulsar::Notes;
+use crate::source::RunOptions;
+use crate::source::pulsar::{Notes, SwitchAdvice};
 
 /// Every so many polls the remote is asked although no entry was sent.
 const POLLS_PER_CHECK: u32 = 6;
@@ -61,14 +63,12 @@ impl ActivityWatch<'_> {
             let warning = self.check(cursor).await;
             match (warning, &alarm) {
                 (Some(warning), None) => {
-                    let line = self.job.quota.log_limit.admit(self.job.topic(), warning.into());
-                    line.inspect(|it| self.job.log_notice(it));
+                    self.job.log_advice(&warning);
                     alarm = Some(Alarm::raise("georepl_source_used_after_switch"));
                 }
                 (None, _) => alarm = None,
                 (Some(_), Some(_)) => {}
             }
-            self.job.replication.update_pulsar(|it| it.activity = warning);
         }
     }
 
@@ -80,13 +80,16 @@ impl ActivityWatch<'_> {
     }
 
     /// After a failure, the last finding stays. A replication of entries alone does not need the remote's admin API.
-    pub(super) async fn check(&self, cursor: &PulsarCursor) -> Option<&'static str> {
+    pub(super) async fn check(&self, cursor: &PulsarCursor) -> Option<Finding> {
         if self.client.has_admin()
             && let Err(error) = Box::pin(self.update(cursor)).await
         {
             tracing::debug!(topic = self.job.topic(), "cannot look for a switch: {error}");
         }
-        Notes::of(cursor).await.describe_activity()
+        let advice = SwitchAdvice::new(self.job.link(), &RunOptions::of(&cursor.progress()));
+        let found = advice.on_activity(Notes::of(cursor).await.after_switch);
+        self.job.replication.update_pulsar(|state| state.activity = found.clone().map(Box::new));
+        found
     }
 
     async fn update(&self, cursor: &PulsarCursor) -> Result<(), Error> {

@@ -258,9 +258,8 @@ impl Following for Running<'_> {
         while let Err(error) = self.last_sync(cursor).await {
             retries.wait_or_fail(error).await?;
         }
-        if let Some(warning) = self.activity.check(cursor).await {
-            self.job.replication.add_notice(warning);
-        }
+        self.activity.check(cursor).await;
+        self.job.replication.keep_advice();
         self.metadata.finish(cursor).await
     }
 

@@ -9,13 +9,16 @@ use georepl_cursor::Place;
 use georepl_replicator::pulsar::__private::Ages;
 use georepl_replicator::pulsar::failover::{Positions, Subscriptions, Synced};
 use georepl_replicator::pulsar::{PulsarCursor, PulsarError, PulsarSource};
+use georepl_replicator::source::LogSource;
 use tokio::time::{Instant, sleep};
 use wildmatch::WildMatch;
 
 use super::shortfall::Shortfall;
 use crate::error::{Error, ErrorKind};
+use crate::finding::Finding;
 use crate::manager::job::Job;
-use crate::source::pulsar::{Anchor, Notes, ORIGIN, UNREAD};
+use crate::source::RunOptions;
+use crate::source::pulsar::{Anchor, Notes, ORIGIN, SwitchAdvice, UNREAD};
 
 /// Gives the first session time to create the remote topic.
 const FIRST_DELAY: Duration = Duration::from_secs(1);
@@ -108,18 +111,18 @@ impl<'a> Follower<'a> {
             if failure.is_none()
                 && let Ok(found) = Box::pin(self.ahead(Round::Periodic, cursor)).await
             {
-                let misplaced = describe_misplaced(cursor).await;
+                let misplaced = self.misplaced(cursor).await;
                 // The figures of a subscription that is ahead keep changing.
                 let is_new = ahead.is_none() || (misplaced.is_some() && misplaced != ahead);
                 let found = misplaced.or(found);
                 if let Some(warning) = found.as_ref().filter(|_| is_new) {
-                    self.job.log_notice(warning);
+                    self.job.log_advice(warning);
                 }
                 ahead = found;
             }
             self.job.replication.update_pulsar(|it| {
                 it.subscription_problem = failure.clone();
-                it.warning = ahead.clone();
+                it.misplaced = ahead.clone().map(Box::new);
             });
             logged = failure;
             polls = (polls + 1) % POLLS_PER_CHECK;
@@ -138,13 +141,15 @@ impl<'a> Follower<'a> {
         self.passed_on = None;
         let positions = self.subscriptions.positions().await;
         Box::pin(self.sync(Round::Last, positions, cursor)).await?;
-        if let Some(cause) = self.ahead(Round::Last, cursor).await? {
-            return Err(Error::other(cause));
+        if let Some(ahead) = self.ahead(Round::Last, cursor).await? {
+            return Err(Error::other(&ahead.detail).with_finding(ahead));
         }
-        let results = Notes::of(cursor).await.subscriptions;
-        if let Some(warning) = results.values().find_map(Synced::warning) {
-            self.job.replication.add_notice(warning);
-        } else if results.values().any(|result| result.has_moved) {
+        let (results, misplaced) =
+            (Notes::of(cursor).await.subscriptions, self.misplaced(cursor).await);
+        self.job
+            .replication
+            .update_pulsar(|state| state.misplaced = misplaced.clone().map(Box::new));
+        if misplaced.is_none() && results.values().any(|result| result.has_moved) {
             self.job.replication.add_notice(MOVED);
         }
         if results.values().any(|result| result.through == Some(ORIGIN))
@@ -164,7 +169,7 @@ impl<'a> Follower<'a> {
     }
 
     /// Describes a subscription whose consumer would skip entries at the remote.
-    async fn ahead(&self, round: Round, cursor: &PulsarCursor) -> Result<Option<String>, Error> {
+    async fn ahead(&self, round: Round, cursor: &PulsarCursor) -> Result<Option<Finding>, Error> {
         let results = Notes::of(cursor).await.subscriptions;
         // The sync in the other direction is about to catch up.
         let is_expected = |result: &Synced| result.is_two_way && round == Round::Periodic;
@@ -173,14 +178,19 @@ impl<'a> Follower<'a> {
         }
         for cost in self.subscriptions.failover(&results, cursor.place()).await? {
             if let Some(Shortfall::Acknowledged(entries)) = Shortfall::of(&cost) {
-                return Ok(Some(format!(
-                    "the remote's subscription {} has acknowledged up to {entries} entries that the source's has not; \
-                     run georepl failover if its consumer has moved, and otherwise reset it at the remote to the earliest message, and unload the topic there",
-                    cost.subscription
-                )));
+                return Ok(Some(self.advice(cursor).on_ahead(&cost.subscription, entries)));
             }
         }
         Ok(None)
+    }
+
+    /// The first subscription whose consumer is not where georepl expects it.
+    async fn misplaced(&self, cursor: &PulsarCursor) -> Option<Finding> {
+        self.advice(cursor).on_results(&Notes::of(cursor).await.subscriptions).into_iter().next()
+    }
+
+    fn advice(&self, cursor: &PulsarCursor) -> SwitchAdvice<'_> {
+        SwitchAdvice::new(self.job.link(), &RunOptions::of(&cursor.progress()))
     }
 
     async fn select(
@@ -260,13 +270,6 @@ impl<'a> Follower<'a> {
         }
         problem.map_or(Ok(()), Err)
     }
-}
-
-async fn describe_misplaced(cursor: &PulsarCursor) -> Option<String> {
-    let results = Notes::of(cursor).await.subscriptions;
-    results
-        .iter()
-        .find_map(|(name, result)| Some(format!("subscription {name}: {}", result.warning()?)))
 }
 
 /// Reduces the positions to the selected subscriptions and to what the anchor has passed. Returns the
