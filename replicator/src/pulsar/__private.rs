@@ -42,6 +42,11 @@ use crate::metrics::{Contact, ReplicationMetrics};
 use crate::session::Source;
 use crate::verify::{Copied, Scan, Stored, VerifyError};
 
+/// Whether a sync has left the confirmation of its acknowledgements to the next one.
+pub fn is_unconfirmed(result: &Synced) -> bool {
+    result.is_unconfirmed()
+}
+
 /// Gives the model check the machine's private input.
 pub fn broker_has_discarded<E>(machine: &mut Machine<E>, end: Place) {
     machine.broker_has_discarded(end);

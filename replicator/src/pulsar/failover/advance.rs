@@ -118,6 +118,11 @@ impl Watch {
         synced.is_some() && acked > synced.max(self.carrying.map(End::place))
     }
 
+    /// The target of a sync that has not seen its acknowledgements at the remote yet.
+    pub(super) fn unconfirmed(&self) -> Option<Place> {
+        self.carrying.filter(|_| self.hold.is_none()).map(End::place)
+    }
+
     /// A sync needs no further acknowledgement.
     pub(super) fn on_synced(&mut self) {
         self.carrying.take_if(|_| self.hold.is_none());

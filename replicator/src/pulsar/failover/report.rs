@@ -209,6 +209,10 @@ impl Synced {
         Misplaced::of(self).map(Misplaced::describe)
     }
 
+    pub(crate) fn is_unconfirmed(&self) -> bool {
+        self.watch.unconfirmed().is_some()
+    }
+
     /// Whether the sync keeps an advance from the remote.
     pub(crate) fn is_held(&self) -> bool {
         self.watch.hold.is_some_and(|hold| hold.has_entries)

@@ -103,6 +103,7 @@ impl SubscriptionSync {
     #[doc(hidden)]
     pub fn examine_everything(&mut self) {
         self.purpose.is_exhaustive = true;
+        self.purpose.defers_confirmation = false;
         self.purpose.timing = confirmation::PROMPT;
         self.state.next_audit = None;
         self.state.machines.values_mut().for_each(Machine::unlimit);

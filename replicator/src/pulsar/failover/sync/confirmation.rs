@@ -91,7 +91,8 @@ impl Confirmation {
         action
     }
 
-    pub(super) fn on_expiry(&mut self, expiry: Expiry, now: Instant) {
+    /// Returns whether the broker's search is all that the subscription waits for.
+    pub(super) fn on_expiry(&mut self, expiry: Expiry, now: Instant) -> bool {
         match expiry {
             Expiry::Accepted => self.rejections = 0,
             Expiry::Busy => {
@@ -99,6 +100,7 @@ impl Confirmation {
                 self.first_rejection.get_or_insert(now);
             }
         }
+        self.rejections == 0 && self.acks.each.is_empty()
     }
 }
 

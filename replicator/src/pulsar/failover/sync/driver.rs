@@ -26,11 +26,14 @@ use super::round::{Facts, RemoteTopic, RemoteUsage, Round, Step};
 use crate::pulsar::PulsarError;
 use crate::pulsar::client::admin::{InternalStats, Reading, Readings};
 use crate::pulsar::client::ledgers::ORIGIN;
+use crate::pulsar::index::checkpoint::Checkpoint;
 use crate::pulsar::wire::ServerError;
 
-/// Stores the results of a sync that has not finished, or says why it cannot.
-pub type Journal<'a> =
-    dyn Fn(BTreeMap<String, Synced>) -> BoxFuture<'a, Result<(), String>> + Send + Sync + 'a;
+/// Stores the results and the checkpoint of a sync that has not finished, or says why it cannot.
+pub type Journal<'a> = dyn Fn(BTreeMap<String, Synced>, Option<Checkpoint>) -> BoxFuture<'a, Result<(), String>>
+    + Send
+    + Sync
+    + 'a;
 
 struct Driver<'a, 'b> {
     facts: Facts<'a>,
@@ -115,7 +118,9 @@ impl Driver<'_, '_> {
             }
             Step::StoreTargets => {
                 if let Some(journal) = self.journal {
-                    journal(self.facts.results.clone()).await.map_err(unavailable)?;
+                    let checkpoint =
+                        self.indexes.as_ref().and_then(|indexes| indexes.checkpoint.clone());
+                    journal(self.facts.results.clone(), checkpoint).await.map_err(unavailable)?;
                 }
                 round.on_done(&mut self.facts);
             }

@@ -63,6 +63,7 @@ impl PartitionSync {
         cursor: &PulsarCursor,
         checkpoint: Option<Checkpoint>,
     ) {
+        self.purpose.defers_confirmation = true;
         self.purpose.timing = PERIODIC;
         let Some(echoes) = cursor.record_echoes().await else { return };
         let source =

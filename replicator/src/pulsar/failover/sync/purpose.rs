@@ -18,6 +18,8 @@ pub struct Purpose {
     pub(super) is_cutover: bool,
     /// It judges a subscription that the remote lacks as if it had just been created.
     pub(super) assumes_missing: bool,
+    /// While the source keeps advancing, the next round's first poll confirms this round's expiries.
+    pub(super) defers_confirmation: bool,
     pub(super) timing: Timing,
 }
 
@@ -29,6 +31,7 @@ impl Purpose {
         is_read_only: false,
         is_cutover: false,
         assumes_missing: false,
+        defers_confirmation: false,
         timing: PROMPT,
     };
     /// Gives the remote a backup's positions.

@@ -6,6 +6,9 @@
 //!     └──────────── Pause, until the cursors show the acknowledgements ┘
 //! ```
 //!
+//! While the source keeps advancing, a replication's round ends without that pause. The next round's first poll confirms its
+//! expiries, and that round stores the result with its own targets. This saves two of seven requests.
+//!
 //! The order prevents losses. For example, the source's positions are read before the round begins, and the remote's record
 //! after that. A round that misses a failover therefore carries no clean-up that has followed it.
 
@@ -105,6 +108,8 @@ pub(super) struct Round {
     /// The results of the subscriptions that live at the remote.
     moved: BTreeMap<String, Synced>,
     is_first_poll: bool,
+    /// Whether the round may leave its confirmation to the next one.
+    may_defer: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -130,6 +135,8 @@ struct Pending {
     examined: Place,
     /// The remote's local message that holds the mark-delete position back.
     blocker: Option<Position>,
+    /// The broker has accepted an expiry in this poll, and the subscription needs nothing else.
+    awaits_expiry: bool,
 }
 
 impl Round {
@@ -147,7 +154,13 @@ impl Round {
             let confirmation = Confirmation::default();
             pending.insert(
                 name.clone(),
-                Pending { consumed, confirmation, examined: ORIGIN, blocker: None },
+                Pending {
+                    consumed,
+                    confirmation,
+                    examined: ORIGIN,
+                    blocker: None,
+                    awaits_expiry: false,
+                },
             );
         }
         Self {
@@ -158,6 +171,7 @@ impl Round {
             cursors: BTreeMap::new(),
             moved: BTreeMap::new(),
             is_first_poll: true,
+            may_defer: std::mem::take(&mut facts.state.has_advanced) && purpose.defers_confirmation,
         }
     }
 
@@ -186,7 +200,8 @@ impl Round {
                         }
                     }
                     None if self.pending.is_empty() => self.stage = Stage::Audit,
-                    None => self.stage = Stage::Pause,
+                    None if self.defers(facts) => self.pending.clear(),
+                    None => (self.stage, self.may_defer) = (Stage::Pause, false),
                 },
                 Stage::Audit => return Some(Step::Audit),
                 Stage::Done => return None,
@@ -201,7 +216,10 @@ impl Round {
             Stage::Scan => {
                 facts.state.choose_carried(facts.positions, self.purpose.carries_individual);
                 match std::mem::take(&mut self.is_first_poll) && self.is_guarded {
-                    true => self.stage = Stage::Judge(advanced(facts), None),
+                    true => {
+                        self.may_defer &= confirm_earlier_targets(facts);
+                        self.stage = Stage::Judge(advanced(facts), None);
+                    }
                     false => self.begin_acknowledging(),
                 }
             }
@@ -351,7 +369,7 @@ impl Round {
     /// Only the next poll shows the result. `expiry` is the broker's response, if one was sent.
     pub(super) fn on_acknowledged(&mut self, expiry: Option<Expiry>, now: Instant) {
         if let Some(((_, pending), expiry)) = self.current().zip(expiry) {
-            pending.confirmation.on_expiry(expiry, now);
+            pending.awaits_expiry = pending.confirmation.on_expiry(expiry, now);
         }
         self.turn_to_next();
     }
@@ -364,10 +382,25 @@ impl Round {
                 has_advance |= watch.announce(*through, facts.positions.mark_deletes[name]);
             }
         }
+        facts.state.has_advanced = has_advance;
         match has_advance {
             true => self.stage = Stage::StoreTargets,
             false => self.begin_acknowledging(),
         }
+    }
+
+    /// Whether the next round can confirm the pending subscriptions. Only their positions may lag until then.
+    fn defers(&self, facts: &Facts<'_>) -> bool {
+        let only_advances = |(name, pending): (&String, &Pending)| {
+            let earlier = &facts.results[name];
+            let Synced { through, ahead, unmatched, .. } =
+                facts.state.result(name, pending.consumed, earlier);
+            (through, ahead, unmatched) == (earlier.watch.unconfirmed(), None, earlier.unmatched)
+                && (earlier.ahead, &earlier.problem) == (None, &None)
+        };
+        self.may_defer
+            && self.pending.values().all(|pending| pending.awaits_expiry)
+            && self.pending.iter().all(only_advances)
     }
 
     fn begin_acknowledging(&mut self) {
@@ -472,6 +505,30 @@ impl Round {
             names.remove(0);
         }
     }
+}
+
+/// Takes the targets of an earlier round as synced, if the remote's cursors show them. Returns whether all do.
+fn confirm_earlier_targets(facts: &mut Facts<'_>) -> bool {
+    let State { machines, hidden, latest: Some(RemoteView { ledgers, .. }), .. } =
+        &mut *facts.state
+    else {
+        unreachable!("the round has read the remote")
+    };
+    let mut has_all = true;
+    for (name, result) in facts.results.iter_mut() {
+        let Some(target) = result.watch.unconfirmed() else { continue };
+        let is_shown = |machine: &mut Machine| machine.decide(target, ledgers) == Acks::default();
+        if hidden.is_none()
+            && target <= facts.positions.mark_deletes[name]
+            && machines.get_mut(name).is_some_and(is_shown)
+        {
+            result.through = Some(target);
+            result.watch.on_synced();
+        } else {
+            has_all = false;
+        }
+    }
+    has_all
 }
 
 /// The subscriptions whose advance has to be judged. It ends the holds of those that the sync no longer moves.

@@ -37,6 +37,8 @@ pub(super) struct State {
     pub(super) latest: Option<RemoteView>,
     /// A cursor is new or has moved back since the last scan, as that of a rebuilt cluster would.
     pub(super) doubts_copies: bool,
+    /// The last round had an advance to carry, so the next one probably has one too.
+    pub(super) has_advanced: bool,
 }
 
 /// Why the scans have to start again.

@@ -30,8 +30,10 @@ impl Sink for SyncSink {
             sync.examine_everything();
         }
         *sync.first_sync() = Anchor::of(cursor).await.first_sync();
-        let journal = |unfinished: Results| {
-            let stored = Notes::update(cursor, |notes| notes.subscriptions = unfinished);
+        let journal = |unfinished: Results, copies| {
+            let stored = Notes::update(cursor, |notes| {
+                (notes.subscriptions, notes.copies) = (unfinished, copies);
+            });
             stored.map_err(|error| error.to_string()).boxed()
         };
         sync.advance_with(positions, results, &journal).await;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use georepl_cursor::Place;
-use georepl_replicator::pulsar::__private::Ages;
+use georepl_replicator::pulsar::__private::{Ages, is_unconfirmed};
 use georepl_replicator::pulsar::failover::{Positions, Subscriptions, Synced};
 use georepl_replicator::pulsar::{PulsarCursor, PulsarError, PulsarSource};
 use georepl_replicator::source::LogSource;
@@ -91,7 +91,7 @@ impl<'a> Follower<'a> {
     pub(super) async fn run(&mut self, cursor: &PulsarCursor) -> Infallible {
         let mut logged = None;
         let mut ahead = None;
-        let (mut polls, mut switch) = (0, 0);
+        let (mut polls, mut switch, mut previous_read) = (0, 0, Instant::now());
         sleep(FIRST_DELAY).await;
         let mut positions = self.subscriptions.positions().await;
         loop {
@@ -99,8 +99,13 @@ impl<'a> Follower<'a> {
             let failure = Box::pin(self.sync(Round::Periodic, positions, cursor)).await.err();
             if failure.is_none() {
                 let results = Notes::of(cursor).await.subscriptions;
-                Ages(self.job.replication.metrics()).on_sync(read, results.values());
+                // Such a sync has only confirmed the previous one, and the next poll has to confirm this one.
+                let is_deferred = results.values().any(is_unconfirmed);
+                let confirmed = if is_deferred { previous_read } else { read };
+                Ages(self.job.replication.metrics()).on_sync(confirmed, results.values());
+                self.passed_on.take_if(|_| is_deferred);
             }
+            previous_read = read;
             if let Some(error) = &failure
                 && failure != logged
                 && let Some(line) =

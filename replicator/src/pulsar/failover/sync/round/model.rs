@@ -131,6 +131,7 @@ impl World {
             self.is_consumer_hidden,
             self.has_unseen_loss,
             self.record.is_some(),
+            self.state.has_advanced,
         );
         format!("{:?}", (source, remote, flags, &self.state.machines, view, running, &self.budget))
     }
@@ -215,7 +216,8 @@ impl World {
         let mut results = self.stored.clone();
         let mut facts =
             Facts { state: &mut self.state, positions: &positions, results: &mut results };
-        let mut round = Round::new(Purpose::FOLLOW, true, &mut facts);
+        let mut round =
+            Round::new(Purpose { defers_confirmation: true, ..Purpose::FOLLOW }, true, &mut facts);
         let step = round.next_step(&mut facts, now).unwrap();
         self.running = Some(Running { round, positions, results, step, polls: 0 });
     }
@@ -411,4 +413,35 @@ fn message_at_the_position_of_a_lost_copy_is_never_acknowledged() {
     let [_, acknowledged, _] =
         explore(&[Begin, Begin, Begin, Consume, Consume, Consume, RestoreRemote, PublishAtRemote]);
     assert!(acknowledged > 100);
+}
+
+#[test]
+fn busy_subscription_takes_one_poll_and_one_write_per_round() {
+    let (mut world, now) = (World::new(&[]), Instant::now());
+    let mut round = |consumed: u64| {
+        world.source = consumed;
+        world.begin(now);
+        let mut requests = Vec::new();
+        while let Some(running) = &world.running {
+            requests.extend(match running.step {
+                Step::ReadRemote => Some("poll"),
+                Step::StoreTargets => Some("store"),
+                Step::Acknowledge { .. } => Some("expire"),
+                _ => None,
+            });
+            world.apply(Event::Step, now);
+            world.apply(Event::ExpiryEnds, now);
+        }
+        (requests.join(" "), world.stored[NAME].through.unwrap().entries)
+    };
+    let expected = [
+        ("poll store expire poll", 1),
+        ("poll store expire", 1),
+        ("poll store expire", 2),
+        ("poll", 3),
+    ];
+    assert_eq!(
+        [1, 2, 3, 3].map(&mut round),
+        expected.map(|(requests, through)| (requests.to_owned(), through))
+    );
 }
