@@ -86,8 +86,9 @@ fetch_node_tools() {
         npm ci --prefix tests/browser --silent --ignore-scripts --no-audit --no-fund
 }
 
-# The programs of the tests that are marked "needs tools".
+# The programs of the tests that are marked "needs tools", and of some with real servers.
 fetch_tools() {
+    require faketime faketime
     require chromium --no-install-recommends chromium
     require promtool --no-install-recommends prometheus
 }

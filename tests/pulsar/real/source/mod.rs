@@ -1,6 +1,7 @@
 //! A running Pulsar cluster as the source. The official client publishes in west and reads in east.
 
 mod bookies;
+mod clocks;
 mod conformance;
 mod copying;
 mod cutover;
