@@ -157,6 +157,8 @@ impl Watch {
         open: impl Fn(Range<Place>) -> u64,
     ) {
         let (cause, earlier) = (self.cause(source, remote, &open), self.hold);
+        // The cursor may have advanced further before the counters were read. They cover that advance too.
+        let counted = source.mark_delete.max(source.counters.mark_delete.place());
         let hold = match cause {
             None => earlier,
             // An unload alone does not outweigh a consumer that has worked at the source since that read.
@@ -173,16 +175,15 @@ impl Watch {
                 earlier.filter(|it| it.cause == Cause::NoConsumer || remote_use == Use::Consumed)
             }
             Some(cause) => Some(Hold {
-                end: End::at(source.mark_delete),
+                end: End::at(counted),
                 cause: earlier.map_or(cause, |it| it.cause.max(cause)),
                 remote_use,
-
                 has_entries: true,
             }),
         };
         self.hold = hold.and_then(|hold| {
             // The source's subscription may have been moved back.
-            let end = hold.end.place().min(source.mark_delete);
+            let end = hold.end.place().min(counted);
             let has_entries = open(ORIGIN..end) > 0;
             let awaits_entries = source.unsent.is_some_and(|unsent| unsent < end);
             (has_entries || awaits_entries).then_some(Hold {
@@ -195,12 +196,21 @@ impl Watch {
 
         self.consumed.take_if(|_| cause == Some(Cause::Consumer) && self.hold.is_none());
 
-        // A consumer's later acknowledgements are in the counters already. Anything else is for the next sync.
         let mut counters = source.counters;
-        if !counters.has_only_acks_since(self.source) {
-            counters.mark_delete = End::at(source.mark_delete);
+        match cause {
+            // The next sync judges that advance by the earlier counters.
+            None if counted > self.judged(source) => return,
+            // A consumer's later acknowledgements are in the counters already, and a hold covers a later drop.
+            _ if counters.has_only_acks_since(self.source) => {}
+            Some(Cause::Unknown | Cause::NoConsumer) => counters.mark_delete = End::at(counted),
+            None | Some(Cause::Consumer) => counters.mark_delete = End::at(source.mark_delete),
         }
         self.source = Some(counters);
+    }
+
+    /// The source's position up to which earlier calls have explained each advance.
+    fn judged(&self, source: Source) -> Place {
+        self.source.map_or(source.synced, |counters| counters.mark_delete.place())
     }
 
     /// `None` if it has not advanced since the last call.
@@ -210,7 +220,7 @@ impl Watch {
         remote: Remote,
         open: impl Fn(Range<Place>) -> u64,
     ) -> Option<Cause> {
-        let judged = self.source.map_or(source.synced, |it| it.mark_delete.place());
+        let judged = self.judged(source);
         if source.mark_delete <= judged {
             return None;
         }
