@@ -16,6 +16,8 @@ use crate::source::pulsar::OPEN_GAP;
 
 const MISSING_HISTORY: &str = "the remote has trimmed or never got the oldest messages that the source retains, \
     so a reader would miss them";
+const CAPPED_HISTORY: &str = "the retention's size limit is reached, and the remote has trimmed older messages that \
+    the source still has; if a reader needs those, raise the limit in both clusters, and copy again with georepl resend";
 const FILTERED_HISTORY: &str = "a reader would miss the retained messages of other clusters; add --forward, \
     and then copy the topic again";
 
@@ -643,6 +645,7 @@ impl Judge<'_> {
             _ if self.request.is_full || (has_filtered && !self.request.needs_history) => return,
             _ if has_filtered => self.blocker(Reason::Trimmed, FILTERED_HISTORY).spoiled(),
             History::Complete => return,
+            History::Capped => return self.warn(CAPPED_HISTORY),
             History::Missing => self.blocker(Reason::Trimmed, MISSING_HISTORY).spoiled(),
             History::Unknown(cause) => {
                 self.blocker(Reason::Unchecked, format!("cannot compare the history: {cause}"))

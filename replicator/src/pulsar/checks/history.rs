@@ -29,6 +29,8 @@ pub enum History {
     NotRetained,
     /// The remote has what the source retains, as far as that is replicated.
     Complete,
+    /// The remote has as many bytes as the source's policy retains, but not the source's oldest messages.
+    Capped,
     /// The remote lacks the source's oldest messages.
     Missing,
     /// With the reason.
@@ -86,7 +88,7 @@ impl Histories<'_> {
         }
         // The clusters trim whole ledgers, so each keeps more than its policy says for a while.
         if retention.is_filled_by(remote.cluster.admin().stats(there).await?.storage_bytes) {
-            return Ok(History::Complete);
+            return Ok(History::Capped);
         }
         let age = u64::try_from(retention.minutes).map(|minutes| Duration::from_secs(minutes * 60));
         let Some(oldest) = age.ok().and_then(|age| SystemTime::now().checked_sub(age)) else {

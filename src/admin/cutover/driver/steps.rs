@@ -344,7 +344,11 @@ impl Partition<'_, '_> {
             readings,
         };
         let history = match progress.history.clone() {
-            Some(known) if known == History::Complete || !facts.is_live() => known,
+            Some(known)
+                if matches!(known, History::Complete | History::Capped) || !facts.is_live() =>
+            {
+                known
+            }
             None if !facts.is_live() && histories.have_as_many().await? => {
                 return Ok(History::NotRetained);
             }

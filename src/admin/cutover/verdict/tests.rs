@@ -259,6 +259,7 @@ fn missing_history_is_a_warning_unless_readers_are_covered() {
         (filtered, "trimmed warning"),
         (|facts| facts.cursor().has_filtered = true, "warning"),
         (|facts| facts.risks.edit().history = History::Complete, ""),
+        (|facts| facts.risks.edit().history = History::Capped, "warning"),
     ];
     check(|request| request.needs_history = true, cases);
 }
