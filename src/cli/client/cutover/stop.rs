@@ -8,9 +8,9 @@ use std::process::{Command, ExitStatus};
 use std::thread;
 
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use serde_json::Value;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::control::protocol::Declaration;
 use crate::control::{Exit, Failure, say};
 
 const SHELL: &str = "/bin/sh";
@@ -21,6 +21,12 @@ pub(in crate::cli::client) enum Stop {
     /// The lines of standard input.
     Confirm(mpsc::UnboundedReceiver<String>),
     Command(String),
+}
+
+/// Why the stop was not declared.
+pub(in crate::cli::client) struct Unconfirmed {
+    pub(super) cause: String,
+    remedy: &'static str,
 }
 
 /// What has yet to declare the stop.
@@ -79,17 +85,11 @@ impl Stop {
     }
 
     /// Call it just before "ready" is printed.
-    pub(in crate::cli::client) fn declaration(&mut self) -> impl Future<Output = Declaration> {
+    pub(in crate::cli::client) fn declaration(
+        &mut self,
+    ) -> impl Future<Output = Result<(), Unconfirmed>> {
         self.discard_typed();
-        async {
-            match self.wait().await {
-                Ok(()) => Declaration::Stopped,
-                Err(cause) => {
-                    say(cause);
-                    Declaration::NotConfirmed
-                }
-            }
-        }
+        self.wait()
     }
 
     /// Waits for the next line at the terminal. Returns false at the end of the input.
@@ -114,7 +114,7 @@ impl Stop {
         }
     }
 
-    async fn wait(&mut self) -> Result<(), String> {
+    async fn wait(&mut self) -> Result<(), Unconfirmed> {
         match self {
             Self::Confirm(lines) => {
                 while let Some(line) = lines.recv().await {
@@ -123,16 +123,37 @@ impl Stop {
                     }
                     say(format_args!("only an empty line confirms; {PRESS_ENTER}"));
                 }
-                Err("the input has ended without a confirmation; in a script, use --stop COMMAND"
-                    .into())
+                Err(Unconfirmed {
+                    cause: "the input has ended without a confirmation".into(),
+                    remedy: "run this at a terminal, or use --stop COMMAND in a script",
+                })
             }
-            Self::Command(line) => match run(line).await {
-                Ok(status) if status.success() => Ok(()),
-                Ok(status) => Err(format!(
-                    "the stop command has failed ({status}); check which applications still run"
-                )),
-                Err(error) => Err(format!("cannot run the stop command: {error}")),
-            },
+            Self::Command(line) => {
+                let cause = match run(line).await {
+                    Ok(status) if status.success() => return Ok(()),
+                    Ok(status) => format!("the stop command has failed ({status})"),
+                    Err(error) => format!("cannot run the stop command: {error}"),
+                };
+                Err(Unconfirmed {
+                    cause,
+                    remedy: "check which applications still run, and repair the stop command",
+                })
+            }
+        }
+    }
+}
+
+impl Unconfirmed {
+    /// The cut-over only learns that the stop was not confirmed, so its blocker gets the cause here.
+    pub(super) fn explain(&self, report: &mut Value) {
+        let mut blockers = report["blockers"].as_array_mut().into_iter().flatten();
+        let is_general =
+            |blocker: &&mut Value| blocker["reason"] == "unchecked" && blocker["topic"].is_null();
+        if let Some(blocker) = blockers.find(is_general) {
+            blocker["detail"] =
+                format!("{}: {}", blocker["detail"].as_str().unwrap_or_default(), self.cause)
+                    .into();
+            blocker["remedy"] = self.remedy.into();
         }
     }
 }

@@ -12,7 +12,8 @@ use super::super::connection::{Connection, Response, Spinner};
 use super::super::layout::paragraph;
 use super::super::progress_log::ProgressLog;
 use super::super::show;
-use super::stop::{Awaited, Stop};
+use super::stop::{Awaited, Stop, Unconfirmed};
+use crate::control::protocol::Declaration;
 use crate::control::{Failure, say};
 use crate::terminal;
 
@@ -36,17 +37,20 @@ pub(in crate::cli::client) async fn report(
     display: &mut impl Display,
 ) -> Result<Value, Failure> {
     let (mut declaration, mut awaited, mut was_ready) = (Fuse::terminated(), None, false);
+    let mut unconfirmed = None;
     loop {
         let response = tokio::select! {
             response = connection.next() => response?,
             declared = &mut declaration => {
                 awaited = None;
+                unconfirmed = Result::err(declared).inspect(|stop: &Unconfirmed| say(&stop.cause));
+                let declared = if unconfirmed.is_some() { Declaration::NotConfirmed } else { Declaration::Stopped };
                 // The next read detects a broken connection.
                 let _ = connection.outbox.send(&declared).await;
                 continue;
             }
         };
-        let (state, is_done) = match response {
+        let (mut state, is_done) = match response {
             Response::Progress(progress) => (progress, false),
             Response::Data(_) => return Err(Failure::failed("unexpected data frame")),
             Response::Done(report) if stop.is_some() => return Ok(report),
@@ -66,6 +70,7 @@ pub(in crate::cli::client) async fn report(
             let _ = terminal::above(|| writeln!(out, "{READY}"));
         }
         if is_done {
+            unconfirmed.inspect(|stop| stop.explain(&mut state));
             return Ok(state);
         }
         if state["step"].is_string() {

@@ -135,6 +135,7 @@ fn script_gets_no_go_if_its_stop_fails_and_can_leave_out_the_grants() {
         report.ends_with("\nNO-GO\n") && log.contains("step 2 of 5") && !log.contains('\x1b'),
         "{report}{log}"
     );
+    assert!(report.contains("was not confirmed: the stop command has failed"), "{report}");
 
     let report = route.shell.json(&route.migrate_line(&format!("{options} true")), 0);
     assert!(report["go"] == true && report["check"][0]["grade"].is_string(), "{report}");
