@@ -362,9 +362,6 @@ pub(crate) struct CutoverRequest {
     pub(crate) undo: bool,
 }
 
-/// The aspect of a retention that would trim the copies.
-pub(crate) const HISTORY: &str = "history";
-
 /// One row of `check`.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct CheckRow {
@@ -372,6 +369,9 @@ pub(crate) struct CheckRow {
     pub(crate) checked: georepl::replicator::pulsar::source::Checked,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) finding: Option<georepl::__private::Finding>,
+    /// The reason for which `migrate` would answer NO-GO after the copy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) blocker: Option<georepl::admin::BlockerReason>,
 }
 
 /// The options of a cut-over beside running applications.

@@ -7,6 +7,7 @@ use georepl::__private::{
     merge_shared, review_selection, root, split_applications, with_carry,
 };
 use georepl::Error;
+use georepl::admin::BlockerReason;
 use georepl::admin::{Admin, PolicyFinding, PolicyOutcome, Status};
 use georepl::manager::NameMap;
 use georepl::replicator::pulsar::__private::{
@@ -16,7 +17,7 @@ use georepl::replicator::pulsar::failover::Subscriptions;
 use georepl::replicator::pulsar::source::Checked;
 use georepl::replicator::pulsar::{Grade, PulsarRemote, PulsarSource};
 
-use super::protocol::{CheckRow, Command, HISTORY};
+use super::protocol::{CheckRow, Command};
 use super::pulsar;
 use super::recall::missing_from_file;
 use crate::config::{Globs, Planned, Pulsar, Remote};
@@ -24,7 +25,7 @@ use crate::config::{Globs, Planned, Pulsar, Remote};
 const NAMESAKE: &str = "the remote's topic has messages or clients of its own, and replicate would merge \
     the two; if it is another team's, choose another name with --map";
 const TRIMS: &str = "; until then, the remote may trim copies that readers need";
-const BLOCKS: &str = "; until then, cutover answers NO-GO";
+const BLOCKS: &str = "; until then, cutover answers NO-GO unless it has --accept policies";
 
 /// Refuses a command that needs a region.
 pub(super) fn admit(admin: &Admin, command: &Command) -> Result<(), Error> {
@@ -119,7 +120,7 @@ pub(super) async fn check(
             findings.extend(check_take_over(source, topic, remote).await);
         }
     }
-    let mut refusals = BTreeMap::new();
+    let (mut refusals, mut rows) = (BTreeMap::new(), Vec::new());
     if let Some(to) = to {
         to.name().map(|name| admin.manager().check_remote_name(name)).transpose()?;
         let mut differences = Vec::new();
@@ -139,7 +140,7 @@ pub(super) async fn check(
         }
         if to.has_admin() {
             let client = pulsar::client(admin, to, names)?;
-            findings.extend(Box::pin(check_grants(source, &client, names, &topics, carry)).await);
+            rows.extend(Box::pin(check_grants(source, &client, names, &topics, carry)).await);
         }
         let is_missing = |topic: &String| {
             let mut missing = differences.iter().filter(|it| it.setting == "namespace");
@@ -161,17 +162,16 @@ pub(super) async fn check(
         }
         for finding in &merge_shared(differences.iter()) {
             let member = format!("persistent://{}/*", finding.resource);
-            let may_be_shared =
-                names.apply(&member) != member && (carry.permissions || !is_missing(&member));
-            findings.push(difference(finding, may_be_shared));
+            rows.push(difference(finding, names.apply(&member) != member && !is_missing(&member)));
         }
     }
-    findings.sort_by(|a, b| a.topic.cmp(&b.topic));
     let row = |checked: Checked| {
         let topic = checked.topic.as_ref().filter(|_| checked.aspect == "repeats");
-        CheckRow { finding: topic.and_then(|it| refusals.remove(it)), checked }
+        CheckRow { finding: topic.and_then(|it| refusals.remove(it)), checked, blocker: None }
     };
-    Ok(findings.into_iter().map(row).collect())
+    rows.splice(..0, findings.into_iter().map(row));
+    rows.sort_by(|a, b| a.checked.topic.cmp(&b.checked.topic));
+    Ok(rows)
 }
 
 /// Grades the warnings again by what the remote has after `replicate`, and by what the cut-over reports.
@@ -233,23 +233,24 @@ async fn check_grants(
     names: &NameMap,
     topics: &[String],
     carry: &Carry,
-) -> Vec<Checked> {
-    let warning = |namespace: Option<&str>, detail| {
-        Checked::new(namespace, "permissions", (Grade::Warning, detail))
+) -> Vec<CheckRow> {
+    let warning = |namespace: Option<&str>, detail, blocks: bool| CheckRow {
+        checked: Checked::new(namespace, "permissions", (Grade::Warning, detail)),
+        finding: None,
+        blocker: blocks.then_some(BlockerReason::Policies),
     };
     let pairs = Vec::from_iter(topics.iter().map(|topic| [topic.clone(), names.apply(topic)]));
     let describe = |Lockout { namespace, is_certain, detail }| {
-        warning(Some(&namespace), if is_certain { detail + BLOCKS } else { detail })
+        warning(Some(&namespace), if is_certain { detail + BLOCKS } else { detail }, is_certain)
     };
     match lockouts(source, remote, &pairs, |_| carry.permissions).await {
         Ok(found) => found.into_iter().map(describe).collect(),
-        Err(error) => vec![warning(None, format!("cannot compare the grants: {error}"))],
+        Err(error) => vec![warning(None, format!("cannot compare the grants: {error}"), false)],
     }
 }
 
-/// What `replicate` will copy is no warning, unless a mapping leads into a namespace that other topics use
-/// or, for its grants, may use later.
-fn difference(finding: &PolicyFinding, may_be_shared: bool) -> Checked {
+/// What `replicate` will copy is no warning, unless a mapping leads into a namespace that the remote has already.
+fn difference(finding: &PolicyFinding, may_be_shared: bool) -> CheckRow {
     let PolicyFinding { resource, setting, outcome, source, remote, detail, .. } = finding;
     let trims = finding.trims_history();
     let grade = match outcome {
@@ -268,13 +269,14 @@ fn difference(finding: &PolicyFinding, may_be_shared: bool) -> Checked {
         format!(" (source: {here}, remote: {there})")
     };
     let blocks = matches!(outcome, PolicyOutcome::Held | PolicyOutcome::Unsupported);
-    let (aspect, effect) = match (trims, blocks) {
-        (true, _) => (HISTORY, TRIMS),
-        (false, true) => ("policies", BLOCKS),
-        (false, false) => ("policies", ""),
+    let (aspect, effect, blocker) = match (trims, blocks) {
+        (true, _) => ("history", TRIMS, Some(BlockerReason::Trimmed)),
+        (false, true) => ("policies", BLOCKS, Some(BlockerReason::Policies)),
+        (false, false) => ("policies", "", None),
     };
     let detail = format!("{}{values}: {detail}{effect}", setting.escape_debug());
     let mut checked = Checked::new(Some(resource), aspect, (grade, detail));
     checked.unseen = finding.unseen().map(Into::into);
-    checked
+    // `--accept` does not cover a namespace that other teams use.
+    CheckRow { checked, finding: None, blocker: blocker.filter(|_| finding.shared_with.is_empty()) }
 }

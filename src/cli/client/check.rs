@@ -122,7 +122,7 @@ pub(super) struct Sections(BTreeMap<(Grade, String), Vec<Finding>>);
 impl Sections {
     pub(super) fn new(rows: &[CheckRow], view: &View) -> Self {
         let (mut sections, mut unseen) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
-        for CheckRow { checked, finding } in rows {
+        for CheckRow { checked, finding, .. } in rows {
             let Checked { topic, aspect, grade, detail, .. } = checked;
             if let Some(subject) = checked.unseen.as_deref().filter(|_| !view.is_verbose) {
                 unseen.push(subject);

@@ -116,7 +116,7 @@ pub async fn lockouts(
             add(
                 true,
                 format!(
-                    "the remote lacks the grants of {roles}; add --policies --permissions, or grant them there"
+                    "the remote lacks the grants of {roles}; grant them there, or copy them (with --policies --permissions, or migrate without --no-permissions)"
                 ),
             );
         }
@@ -124,7 +124,7 @@ pub async fn lockouts(
             add(
                 false,
                 format!(
-                    "the remote's tenant lacks the admin roles {roles}; add --policies --permissions if applications use them"
+                    "the remote's tenant lacks the admin roles {roles}; if applications use them, add them there, or copy the grants too"
                 ),
             );
         }

@@ -10,7 +10,7 @@ use std::io::{self, Write};
 use std::time::Instant;
 
 use georepl::Absent;
-use georepl::admin::{BlockerReason, Cutover};
+use georepl::admin::Cutover;
 use georepl::replicator::pulsar::Grade;
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -28,7 +28,7 @@ use super::show;
 use crate::cli::args::{MigrateArgs, Output};
 use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
-use crate::control::protocol::{CheckRow, Command, HISTORY, Replicated};
+use crate::control::protocol::{CheckRow, Command, Replicated};
 use crate::control::{ATTACH_TIMEOUT, Failure, say};
 use crate::terminal;
 
@@ -86,9 +86,10 @@ impl Run {
         };
         let mut rows =
             self.request(self.migration.check(), self.interrupt.clone(), exchange).await?;
-        if self.migration.accepts(BlockerReason::Trimmed) {
-            for row in rows.iter_mut().filter(|row| row.checked.aspect == HISTORY) {
-                row.checked.grade = Grade::Warning;
+        for row in &mut rows {
+            if let Some(reason) = row.blocker {
+                row.checked.grade =
+                    if self.migration.accepts(reason) { Grade::Warning } else { Grade::Failed };
             }
         }
         Ok(rows)

@@ -129,6 +129,11 @@ fn script_gets_no_go_if_its_stop_fails_and_can_leave_out_the_grants() {
     let route = Route::west_only(&SHARED);
     let topic = route.with_holes();
     route.set("west", &route.space(), r#"POST permissions/billing ["consume"]"#);
+    let refusal = route.shell.run(&route.migrate_line("--no-permissions --stop true"), 1).concat();
+    assert!(
+        refusal.contains("lacks the grants of billing") && refusal.contains("has changed nothing"),
+        "{refusal}"
+    );
     let options = "--no-permissions --accept policies --stop";
     let [report, log] = route.shell.run(&route.migrate_line(&format!("{options} false")), 1);
     assert!(

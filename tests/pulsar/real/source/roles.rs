@@ -97,6 +97,7 @@ fn grant_of_a_mapped_namespace_names_the_topics_that_it_opens() {
     route.with_backlog("t");
     route.set("west", &route.space(), r#"POST permissions/billing ["consume"]"#);
     let shared = format!("{}/shared", route.tenant());
+    route.set("east", &format!("namespaces/{shared}"), r#"PUT  {"replication_clusters":["east"]}"#);
     let options = format!("--policies --permissions --map {}={shared}", route.namespace);
     for command in ["check", "replicate"] {
         route.expect(&format!("{command} {options}"), 0, &format!("for all topics of {shared}"));
