@@ -151,6 +151,21 @@ fn counts(out: &mut dyn Write, report: &Cutover) -> io::Result<()> {
     Ok(())
 }
 
+/// Empty without partitions.
+pub(in crate::cli::client) fn command_for_all(
+    partitions: &[String],
+    remote: &str,
+    remedy: Remedy,
+    view: &View,
+) -> String {
+    let finding = Finding::default().remote(remote).remedy(remedy);
+    let findings =
+        Vec::from_iter(partitions.iter().map(|partition| finding.clone().topic(&**partition)));
+    let steps =
+        group(&findings).into_iter().flat_map(|group| group.steps(view.scope(), usize::MAX));
+    steps.flat_map(|step| step.commands).collect()
+}
+
 fn next_steps(
     out: &mut dyn Write,
     report: &Cutover,
@@ -158,15 +173,8 @@ fn next_steps(
     context: &Context,
 ) -> io::Result<()> {
     let Cutover { from, to, partitions, .. } = report;
-    let command = |remedy: Remedy| {
-        let moved = Finding::default().remote(&**to).remedy(remedy);
-        let moved = Vec::from_iter(
-            partitions.iter().map(|partition| moved.clone().topic(&*partition.topic)),
-        );
-        let steps =
-            group(&moved).into_iter().flat_map(|group| group.steps(view.scope(), usize::MAX));
-        steps.flat_map(|step| step.commands).collect::<String>()
-    };
+    let names = Vec::from_iter(partitions.iter().map(|partition| partition.topic.clone()));
+    let command = |remedy| command_for_all(&names, to, remedy, view);
     let mut steps = Vec::new();
     if report.stop_inferred {
         let moved = if report.consumers_only { "these consumers" } else { "the applications" };

@@ -69,6 +69,11 @@ impl Copying {
         self.samples.extend(self.backlog.map(|backlog| (now, backlog)));
     }
 
+    /// The partitions that this process has opened, and that no other one replicates.
+    pub(super) fn own_partitions(&self) -> Vec<String> {
+        self.targets.keys().filter(|topic| !self.standing_by.contains(*topic)).cloned().collect()
+    }
+
     /// Whether each topic has passed its history, or needs an operator.
     pub(super) const fn is_done(&self) -> bool {
         self.is_done

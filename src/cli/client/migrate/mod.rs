@@ -9,6 +9,7 @@ mod screen;
 use std::io::{self, Write};
 use std::time::Instant;
 
+use georepl::__private::Remedy;
 use georepl::Absent;
 use georepl::admin::Cutover;
 use georepl::replicator::pulsar::Grade;
@@ -70,9 +71,10 @@ pub(super) async fn run(args: MigrateArgs, interrupt: Interrupt) -> Result<Healt
     {
         say(format_args!("warning: the replication has not ended cleanly: {failure}"));
     }
-    match answer? {
-        Some(report) => run.print_answer(report, &checked, false),
-        None => Ok(Health::Unhealthy),
+    match answer {
+        Ok(Some(report)) => run.print_answer(report, &checked, false),
+        Err(failure) if !run.interrupt.is_set() => Err(failure),
+        Ok(None) | Err(_) => Err(run.interruption()),
     }
 }
 
@@ -179,6 +181,19 @@ impl Run {
             exchange,
         ))
         .await
+    }
+
+    /// The anchors stay, so that the next run continues.
+    fn interruption(&self) -> Failure {
+        let mut failure = Failure::interrupted("before GO");
+        let partitions = self.copying.borrow().own_partitions();
+        let (view, remote) = (self.migration.view(partitions.iter()), self.migration.remote_name());
+        let command = text::command_for_all(&partitions, remote, Remedy::Remove, &view);
+        if !command.is_empty() {
+            failure.message += ". Until then, the source retains each new message for the copy. ";
+            failure.message += &format!("To give the migration up, run\n    {command}");
+        }
+        failure
     }
 
     fn print_warnings(&self, checked: &[CheckRow]) {

@@ -137,6 +137,10 @@ impl Migration {
         &self.from
     }
 
+    pub(super) fn remote_name(&self) -> &str {
+        self.to.name().unwrap_or_default()
+    }
+
     pub(super) fn renames(&self) -> Vec<String> {
         self.map.0.clone()
     }

@@ -108,6 +108,7 @@ fn interrupted_run_continues_beside_a_daemon_with_its_configuration() {
     terminal.press("\x03");
     let (code, screen) = terminal.end();
     assert!(code != Some(0) && !screen.contains("\nGO"), "{screen}");
+    assert!(screen.contains("georepl remote remove east"), "{screen}");
 
     let Route { west, east, namespace, .. } = &route;
     let file = format!(
