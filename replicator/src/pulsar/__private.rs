@@ -4,7 +4,7 @@ use georepl_cursor::{Place, Progress};
 use tokio::time::Instant;
 
 pub use super::checks::grants::{Lockout, lockouts};
-pub use super::checks::history::{Histories, History, retains_history};
+pub use super::checks::history::{Histories, History, exceeded_retention, retains_history};
 pub use super::checks::preflight::remote::{
     check_copied_retention, check_limits, check_listed_name, keeps_subscribed,
 };

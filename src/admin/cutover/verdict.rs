@@ -16,8 +16,8 @@ use crate::source::pulsar::OPEN_GAP;
 
 const MISSING_HISTORY: &str = "the remote has trimmed or never got the oldest messages that the source retains, \
     so a reader would miss them";
-const CAPPED_HISTORY: &str = "the retention's size limit is reached, and the remote has trimmed older messages that \
-    the source still has; if a reader needs those, raise the limit in both clusters, and copy again with georepl resend";
+const CAPPED_HISTORY: &str = "the retention's size limit is reached, and the remote lacks older messages that \
+    the source may trim at any time; if a reader needs those, raise the limit in both clusters, and copy again with georepl resend";
 const FILTERED_HISTORY: &str = "a reader would miss the retained messages of other clusters; add --forward, \
     and then copy the topic again";
 

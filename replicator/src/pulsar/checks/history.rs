@@ -11,13 +11,15 @@ use tokio::time::timeout;
 use crate::filter::{Verdict, decide};
 use crate::message::{Facts, Frame};
 use crate::pulsar::client::admin::{Policy, Readings, Retention};
-use crate::pulsar::client::ledgers::ORIGIN;
+use crate::pulsar::client::ledgers::{Ledgers, ORIGIN};
 use crate::pulsar::source::CursorError;
 use crate::pulsar::{PulsarError, PulsarRemote, PulsarSource, ServerError};
 use crate::verify::{Item, Provenance, Scan, Stored};
 
 /// How long the start of a topic is searched for a message that decides.
 const SEARCH_TIME: Duration = Duration::from_secs(10);
+/// A copy also names its source's cluster and position.
+const COPY_OVERHEAD_BYTES: u64 = 64;
 /// Stands for a default that the role cannot see.
 const UNLIMITED: Retention = Retention { minutes: -1, megabytes: -1 };
 
@@ -29,7 +31,7 @@ pub enum History {
     NotRetained,
     /// The remote has what the source retains, as far as that is replicated.
     Complete,
-    /// The remote has as many bytes as the source's policy retains, but not the source's oldest messages.
+    /// The remote lacks only messages that are beyond the size limit of the source's retention.
     Capped,
     /// The remote lacks the source's oldest messages.
     Missing,
@@ -79,7 +81,7 @@ impl Histories<'_> {
     }
 
     async fn try_compare(&self) -> Result<History, PulsarError> {
-        let ((source, here), (remote, there)) = (self.source, self.remote);
+        let (source, here) = self.source;
         let Some(retention) = promised(source, here).await? else {
             return Ok(History::NotRetained);
         };
@@ -87,18 +89,20 @@ impl Histories<'_> {
             return Ok(History::Complete);
         }
         // The clusters trim whole ledgers, so each keeps more than its policy says for a while.
-        if retention.is_filled_by(remote.cluster.admin().stats(there).await?.storage_bytes) {
-            return Ok(History::Capped);
-        }
         let age = u64::try_from(retention.minutes).map(|minutes| Duration::from_secs(minutes * 60));
-        let Some(oldest) = age.ok().and_then(|age| SystemTime::now().checked_sub(age)) else {
-            return Ok(History::Missing);
-        };
-        let from = source.place_at_time(here, oldest).await.map_err(|error| match error {
-            CursorError::Unavailable(message) => unavailable(message),
-            error => PulsarError::Unfit(error.to_string()),
-        })?;
-        Ok(if self.has_first_after(from).await? { History::Complete } else { History::Missing })
+        if let Some(oldest) = age.ok().and_then(|age| SystemTime::now().checked_sub(age)) {
+            let from = source.place_at_time(here, oldest).await.map_err(|error| match error {
+                CursorError::Unavailable(message) => unavailable(message),
+                error => PulsarError::Unfit(error.to_string()),
+            })?;
+            if self.has_first_after(from).await? {
+                return Ok(History::Complete);
+            }
+        }
+        let Size { bytes, ledgers } = Size::read(source, here).await?;
+        let beyond = entries_beyond(retention, bytes, ledgers.count(ORIGIN, ledgers.end()));
+        let is_capped = beyond > 0 && self.has_first_after(ledgers.advance(ORIGIN, beyond)).await?;
+        Ok(if is_capped { History::Capped } else { History::Missing })
     }
 
     async fn has_first_after(&self, from: Place) -> Result<bool, PulsarError> {
@@ -129,6 +133,56 @@ impl Histories<'_> {
         });
         Ok(has_first.await?.unwrap_or(false))
     }
+}
+
+/// What the source stores of a partition.
+struct Size {
+    bytes: u64,
+    ledgers: Ledgers,
+}
+
+impl Size {
+    async fn read(source: &PulsarSource, topic: &str) -> Result<Self, PulsarError> {
+        let (stats, internals) =
+            (source.admin().stats(topic).await?, source.admin().internal_stats(topic).await?);
+        Ok(Self { bytes: stats.storage_bytes, ledgers: internals.ledgers })
+    }
+}
+
+/// How many of the oldest entries a size limit lets the broker trim, if all have the same size.
+fn entries_beyond(retention: Retention, bytes: u64, entries: u64) -> u64 {
+    if !retention.is_filled_by(bytes) {
+        return 0;
+    }
+    let excess = bytes - (retention.megabytes.cast_unsigned() << 20);
+    (u128::from(entries) * u128::from(excess) / u128::from(bytes)).try_into().unwrap_or(entries)
+}
+
+/// Says why the size limit of the remote's retention cannot hold the history that the source retains. `there` is the
+/// remote's partition, or `None` if that gets the source's retention.
+pub async fn exceeded_retention(
+    source: &PulsarSource,
+    here: &str,
+    there: Option<(&PulsarRemote, &str)>,
+) -> Result<Option<String>, PulsarError> {
+    let Some(retention) = promised(source, here).await? else { return Ok(None) };
+    let limit = match there {
+        Some((remote, topic)) => remote.cluster.admin().policies(topic).retention().await?.if_set(),
+        None => Some(retention),
+    };
+    let Some(limit) = limit.filter(|limit| limit.megabytes > 0) else { return Ok(None) };
+    let Size { bytes, ledgers } = Size::read(source, here).await?;
+    let entries = ledgers.count(ORIGIN, ledgers.end());
+    let retained = entries - entries_beyond(retention, bytes, entries);
+    let needed = retained * (bytes / entries.max(1) + COPY_OVERHEAD_BYTES);
+    Ok(limit.is_filled_by(needed).then(|| {
+        format!(
+            "the remote would retain {} MB of a partition, and the copies of the source's history need about {} MB, \
+             because each is larger than its original; raise the retention's size at the source or at the remote",
+            limit.megabytes,
+            needed.div_ceil(1 << 20)
+        )
+    }))
 }
 
 /// Whether the source's policy keeps acknowledged messages of the topic, or may.

@@ -127,7 +127,7 @@ fn interrupted_run_continues_beside_a_daemon_with_its_configuration() {
 
 #[test]
 fn script_gets_no_go_if_its_stop_fails_and_can_leave_out_the_grants() {
-    let route = Route::west_only(&SHARED);
+    let route = Route::with_role(&LTS, Role::TenantAdmin);
     let topic = route.with_holes();
     route.set("west", &route.space(), r#"POST permissions/billing ["consume"]"#);
     let refusal = route.shell.run(&route.migrate_line("--no-permissions --stop true"), 1).concat();
@@ -173,6 +173,38 @@ fn missing_tenant_and_a_retention_that_would_trim_fail_before_any_write() {
     route.require_refusal(&topic, "history");
     assert_eq!(route.show("east", &route.space(), "topics"), json!([]));
     route.shell.run(&route.migrate_line("--stop true --accept trimmed"), 0);
+}
+
+#[test]
+fn size_limit_must_hold_the_copies_of_the_history() {
+    let route = Route::west_only(&SHARED);
+    let topic = route.with_history("history");
+    let limit = |cluster, megabytes: u32| {
+        let policy = format!(
+            r#"POST retention {{"retentionTimeInMinutes":-1,"retentionSizeInMB":{megabytes}}}"#
+        );
+        route.set(cluster, &route.space(), &policy);
+    };
+    let produce = |from: u32| {
+        SHARED.java(format!("produce west {topic} --from {from} --count 6000 --size 20"))
+    };
+    limit("west", 1);
+    produce(5);
+    route.shell.run(&route.line("check", &route.all("--policies")), 0);
+    produce(6_005);
+    route.require_refusal(&topic, "history");
+
+    // The first ledger in east holds copies of messages that are within west's limit.
+    limit("west", 3);
+    route.shell.run(&route.line("replicate", &route.all("--policies")), 0);
+    route.set("east", &route.space(), NO_RETENTION);
+    route.trim_in("east", &topic);
+    produce(12_005);
+    route.replicate(&topic, 0);
+    limit("west", 1);
+    limit("east", 5);
+    let report = route.shell.json(&route.migrate_line("--stop true"), 1);
+    assert_eq!(report["blockers"][0]["reason"], "trimmed", "{report}");
 }
 
 #[test]
