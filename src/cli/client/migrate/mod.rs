@@ -13,6 +13,7 @@ use georepl::__private::Remedy;
 use georepl::Absent;
 use georepl::admin::Cutover;
 use georepl::replicator::pulsar::Grade;
+use georepl::replicator::pulsar::source::Checked;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
@@ -30,7 +31,7 @@ use crate::cli::args::{MigrateArgs, Output};
 use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
 use crate::control::protocol::{CheckRow, Command, Replicated};
-use crate::control::{ATTACH_TIMEOUT, Failure, say};
+use crate::control::{ATTACH_TIMEOUT, Exit, Failure, say};
 use crate::terminal;
 
 struct Run {
@@ -87,7 +88,14 @@ impl Run {
             }
         };
         let mut rows =
-            self.request(self.migration.check(), self.interrupt.clone(), exchange).await?;
+            match self.request(self.migration.check(), self.interrupt.clone(), exchange).await {
+                // Bad usage and an outage keep their own exit codes.
+                Err(Failure { exit: Exit::Failed, message, is_interruption: false }) => {
+                    let checked = Checked::new(None, "check", (Grade::Failed, message));
+                    vec![CheckRow { checked, finding: None, blocker: None }]
+                }
+                rows => rows?,
+            };
         for row in &mut rows {
             if let Some(reason) = row.blocker {
                 row.checked.grade =

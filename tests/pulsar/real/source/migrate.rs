@@ -135,6 +135,8 @@ fn script_gets_no_go_if_its_stop_fails_and_can_leave_out_the_grants() {
         refusal.contains("lacks the grants of billing") && refusal.contains("has changed nothing"),
         "{refusal}"
     );
+    let typo = route.migrate_line("--stop true").replace("/*", "/typo*");
+    assert_eq!(route.shell.json(&typo, 1)["go"], false);
     let options = "--no-permissions --accept policies --stop";
     let [report, log] = route.shell.run(&route.migrate_line(&format!("{options} false")), 1);
     assert!(
