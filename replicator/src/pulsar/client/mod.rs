@@ -16,6 +16,7 @@ mod last_usable;
 pub(super) mod ledgers;
 pub(super) mod oauth2;
 pub(super) mod options;
+mod pace;
 mod pool;
 pub(super) mod recent;
 pub(super) mod settings;

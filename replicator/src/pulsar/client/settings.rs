@@ -7,12 +7,12 @@ use georepl_storage::net::{Stream, TlsClient};
 use parking_lot::Mutex;
 
 use super::address::Address;
-use super::admin::Pace;
 use super::config::{PulsarConfig, dial, read, read_tls};
 use super::error::PulsarError;
 use super::last_usable::LastUsable;
 use super::oauth2::Tokens;
 use super::options::PulsarOptions;
+use super::pace::Pace;
 use crate::endpoint::Secret;
 
 pub(crate) struct Settings {

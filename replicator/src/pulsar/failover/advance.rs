@@ -9,7 +9,7 @@ use std::ops::Range;
 use georepl_cursor::Place;
 use serde::{Deserialize, Serialize};
 
-use super::arrival::End;
+use super::place_text::End;
 use super::usage::{Advance, Cause, Counters, Sample};
 use crate::pulsar::client::ledgers::ORIGIN;
 

@@ -9,7 +9,7 @@ use georepl_cursor::Place;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::place_text;
+use super::place_text::End;
 use super::usage::Sample;
 use crate::pulsar::client::acked::Acked;
 use crate::pulsar::client::ledgers::{Ledgers, ORIGIN};
@@ -73,19 +73,6 @@ pub struct Usage {
     /// and took the time of the move from georepl's own clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     broker_ms: Option<u64>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct End(#[serde(with = "place_text")] Option<Place>);
-
-impl End {
-    pub(super) const fn at(place: Place) -> Self {
-        Self(Some(place))
-    }
-
-    pub(super) fn place(self) -> Place {
-        self.0.unwrap_or(ORIGIN)
-    }
 }
 
 impl Move {

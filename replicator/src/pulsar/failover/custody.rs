@@ -8,8 +8,8 @@
 
 use std::collections::BTreeMap;
 
-use super::arrival::{Arrival, End, Move, Usage};
-use super::report::Synced;
+use super::arrival::{Arrival, Move, Usage};
+use super::place_text::End;
 use super::usage::Sample;
 use crate::pulsar::client::acked::Acked;
 use crate::pulsar::client::ledgers::{Ledgers, ORIGIN};
@@ -55,8 +55,8 @@ pub(super) struct LateCopies<'a> {
     pub(super) copies_end: End,
     /// All subscriptions of the source.
     pub(super) subscriptions: Vec<&'a String>,
-    /// The sync's results for those that have moved.
-    pub(super) results: &'a BTreeMap<String, Synced>,
+    /// Those that have moved and lack no message, and whether the sync has a position for each.
+    pub(super) complete: BTreeMap<&'a String, bool>,
 }
 
 impl Usages {
@@ -167,11 +167,9 @@ impl Custody {
         record.end = late.end;
         record.copies_end = record.copies_end.max(late.copies_end);
         for &name in &late.subscriptions {
-            let was_synced = |result: &Synced| {
-                result.missing == 0 && (result.through.is_some() || record.has_moved(name))
-            };
+            let was_synced = |has_position: &bool| *has_position || record.has_moved(name);
             let has_all =
-                record.moves.contains_key(name) && late.results.get(name).is_some_and(was_synced);
+                record.moves.contains_key(name) && late.complete.get(name).is_some_and(was_synced);
             let handed_over = record.subscriptions.entry(name.clone()).or_default();
             if has_all {
                 *handed_over = Some(late.end);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use georepl_cursor::Place;
 
-use super::arrival::{Arrival, End};
+use super::arrival::Arrival;
 use super::audit::Audit;
 use super::batches::{Applications, Backlog, Inspection, Parts};
 use super::custody::Usages;
@@ -12,6 +12,7 @@ use super::foreign::FirstSync;
 use super::limits;
 use super::machine::Machine;
 use super::moves::Moves;
+use super::place_text::End;
 use super::report::{Record, Settled, Settlement, Synced};
 use super::runs::entries_in;
 use super::scans::{Census, Findings};

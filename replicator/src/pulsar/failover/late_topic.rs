@@ -6,8 +6,8 @@ use hyper::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::arrival::End;
 use super::custody::{Subject, Usages, after_late_topic};
+use super::place_text::End;
 use super::records::Records;
 use super::subscriptions::Positions;
 use super::topic::Topic;

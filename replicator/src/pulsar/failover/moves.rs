@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 
 use georepl_cursor::Place;
 
-use super::arrival::{Arrival, End, Move, Usage};
+use super::arrival::{Arrival, Move, Usage};
 use super::custody::{Custody, LateCopies, Subject, Usages};
+use super::place_text::End;
 use super::records::Records;
 use super::report::{Record, Synced};
 use super::subscriptions::Positions;
@@ -124,12 +125,13 @@ impl<'a> Moves<'a> {
         remote: &Ledgers,
     ) -> Option<Arrival> {
         let Positions { published, start, mark_deletes, unselected, .. } = self.positions;
+        let complete = results.iter().filter(|(_, result)| result.missing == 0);
         self.custody.after_late_copies(&LateCopies {
             topic: (topic, start.created_ms),
             end: End::at(Place::after((*published)?)),
             copies_end: End::at(remote.last().map_or(ORIGIN, Place::after)),
             subscriptions: mark_deletes.keys().chain(unselected).collect(),
-            results,
+            complete: complete.map(|(name, result)| (name, result.through.is_some())).collect(),
         })
     }
 

@@ -7,7 +7,7 @@
 use georepl_storage::LedgerId;
 use serde::{Deserialize, Serialize};
 
-use super::arrival::End;
+use super::place_text::End;
 use crate::pulsar::client::admin::SubscriptionStats;
 
 /// A time of georepl's own clock says nothing about a broker's time that is this close to it.

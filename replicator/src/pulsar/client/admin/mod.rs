@@ -7,7 +7,6 @@ mod capabilities;
 mod clock;
 mod error;
 mod internal_stats;
-mod pace;
 mod paths;
 mod policies;
 mod policy_values;
@@ -35,7 +34,6 @@ pub(crate) use self::error::{AdminError, found, offered, permitted};
 pub(crate) use self::internal_stats::{
     COMPACTION_CURSOR, ClosedLedger, CursorStats, InternalStats,
 };
-pub(crate) use self::pace::Pace;
 pub(crate) use self::paths::{escaped, namespace_path, topic_path, topic_resource};
 pub(crate) use self::policies::{EffectivePolicies, Policy, rules_out_policy};
 pub(crate) use self::policy_values::{

@@ -67,7 +67,7 @@ impl Writer {
                     end,
                     copies_end: end,
                     subscriptions: all.subscriptions.keys().collect(),
-                    results: &BTreeMap::new(),
+                    complete: BTreeMap::new(),
                 };
                 custody.after_late_copies(&late).or(custody.forth)
             }

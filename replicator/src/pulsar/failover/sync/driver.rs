@@ -6,7 +6,6 @@ use futures::future::BoxFuture;
 use georepl_cursor::{Place, Position};
 use tokio::time::{Instant, sleep};
 
-use super::super::arrival::End;
 use super::super::audit::{self, Audit, Sides};
 use super::super::clients::Clients;
 use super::super::custody::Custody;
@@ -14,6 +13,7 @@ use super::super::indexes::Indexes;
 use super::super::last_sync::RemoteView;
 use super::super::machine::{Acks, Side};
 use super::super::moves::{Inherited, Moves};
+use super::super::place_text::End;
 use super::super::records::Records;
 use super::super::report::Synced;
 use super::super::scans::Scans;

@@ -7,9 +7,10 @@ use std::collections::{HashSet, VecDeque};
 
 use georepl_storage::{EntryId, LedgerId};
 
-use super::super::super::arrival::{Arrival, End};
+use super::super::super::arrival::Arrival;
 use super::super::super::custody::{Usages, after_failover};
 use super::super::super::machine::{Scanned, Side};
+use super::super::super::place_text::End;
 use super::*;
 
 const NAME: &str = "app";
