@@ -12,6 +12,7 @@ use crate::filter::{Verdict, decide};
 use crate::message::{Facts, Frame};
 use crate::pulsar::client::admin::{Policy, Readings, Retention};
 use crate::pulsar::client::ledgers::{Ledgers, ORIGIN};
+use crate::pulsar::failover::Clients;
 use crate::pulsar::source::CursorError;
 use crate::pulsar::{PulsarError, PulsarRemote, PulsarSource, ServerError};
 use crate::verify::{Item, Provenance, Scan, Stored};
@@ -174,8 +175,16 @@ pub async fn exceeded_retention(
     let Size { bytes, ledgers } = Size::read(source, here).await?;
     let entries = ledgers.count(ORIGIN, ledgers.end());
     let retained = entries - entries_beyond(retention, bytes, entries);
-    let needed = retained * (bytes / entries.max(1) + COPY_OVERHEAD_BYTES);
-    Ok(limit.is_filled_by(needed).then(|| {
+    let entry_bytes = bytes / entries.max(1);
+    let needed = retained * (entry_bytes + COPY_OVERHEAD_BYTES);
+    if !limit.is_filled_by(needed) {
+        return Ok(None);
+    }
+    // No retention trims a backlog.
+    let stats = source.admin().backlog_stats(here).await?;
+    let backlogs = Clients::of(&stats, 0).subscriptions.into_iter();
+    let held = backlogs.map(|name| stats.subscriptions[&name].backlog_bytes).max().unwrap_or(0);
+    Ok((held < retained * entry_bytes).then(|| {
         format!(
             "the remote would retain {} MB of a partition, and the copies of the source's history need about {} MB, \
              because each is larger than its original; raise the retention's size at the source or at the remote",

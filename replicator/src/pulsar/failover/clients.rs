@@ -21,7 +21,7 @@ pub struct Clients {
 }
 
 impl Clients {
-    pub(super) fn of(stats: &TopicStats, transactions: u64) -> Self {
+    pub(crate) fn of(stats: &TopicStats, transactions: u64) -> Self {
         let mut clients = Self {
             producers: applications(stats.producers.iter().filter(|it| !is_replicator(it, stats)))
                 .collect(),

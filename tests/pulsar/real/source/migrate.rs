@@ -196,6 +196,10 @@ fn size_limit_must_hold_the_copies_of_the_history() {
     produce(6_005);
     route.require_refusal(&topic, "history");
 
+    route.set("west", &topic, "PUT subscription/slow {\"ledgerId\":-1,\"entryId\":-1}");
+    route.shell.run(&route.line("check", &route.all("--policies")), 0);
+    route.set("west", &topic, "DELETE subscription/slow null");
+
     // The first ledger in east holds copies of messages that are within west's limit.
     limit("west", 3);
     route.shell.run(&route.line("replicate", &route.all("--policies")), 0);
