@@ -11,6 +11,7 @@ mod copies;
 mod cutover;
 mod dispatch;
 mod failure;
+mod foresight;
 pub(crate) mod framing;
 mod ledgers;
 mod lock_file;

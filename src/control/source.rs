@@ -11,13 +11,13 @@ use georepl::admin::BlockerReason;
 use georepl::admin::{Admin, PolicyFinding, PolicyOutcome, Status};
 use georepl::manager::NameMap;
 use georepl::replicator::pulsar::__private::{
-    Lockout, check_copied_retention, exceeded_retention, keeps_subscribed, lockouts,
-    retains_history,
+    Lockout, check_copied_retention, keeps_subscribed, lockouts, retains_history,
 };
 use georepl::replicator::pulsar::failover::Subscriptions;
 use georepl::replicator::pulsar::source::Checked;
 use georepl::replicator::pulsar::{Grade, PulsarRemote, PulsarSource};
 
+use super::foresight::Foresight;
 use super::protocol::{CheckRow, Command};
 use super::pulsar;
 use super::recall::missing_from_file;
@@ -158,20 +158,25 @@ pub(super) async fn check(
         if carry.policies {
             let client = pulsar::client(admin, to, names)?;
             for topic in &planned {
-                rows.extend(Box::pin(check_history_size(source, topic, None)).await);
+                let remote = (&client, &*names.apply(topic));
+                let foresight = Foresight { source: (source, topic), remote, gets_retention: true };
+                rows.extend(Box::pin(foresight.history_size()).await);
             }
-            for finding in &mut findings {
-                if let Some(topic) =
-                    finding.topic.as_ref().filter(|_| finding.aspect == "retention")
-                {
-                    let (name, is_copied) =
-                        (names.apply(topic), gets_retention(topic, &differences));
-                    if finding.grade == Grade::Warning || finding.grade == Grade::Ok && is_copied {
-                        let there = (!is_copied).then_some((&client, &*name));
-                        rows.extend(Box::pin(check_history_size(source, topic, there)).await);
-                    }
+            for mut finding in std::mem::take(&mut findings) {
+                let mut blocker = None;
+                if let Some(topic) = &finding.topic {
+                    let foresight = Foresight {
+                        source: (source, topic),
+                        remote: (&client, &names.apply(topic)),
+                        gets_retention: gets_retention(topic, &differences),
+                    };
+                    blocker = Box::pin(foresight.blocker(&finding)).await;
                 }
-                regrade_as_planned(source, &client, names, &differences, finding).await;
+                if blocker.as_ref().is_none_or(|row| row.checked.aspect != finding.aspect) {
+                    regrade_as_planned(source, &client, names, &differences, &mut finding).await;
+                    findings.push(finding);
+                }
+                rows.extend(blocker);
             }
         }
         for finding in &merge_shared(differences.iter()) {
@@ -186,19 +191,6 @@ pub(super) async fn check(
     rows.splice(..0, findings.into_iter().map(row));
     rows.sort_by(|a, b| a.checked.topic.cmp(&b.checked.topic));
     Ok(rows)
-}
-
-/// Fails if the remote will have a size limit that is too small for the history. `there` is the remote's partition, or
-/// `None` if that gets the source's retention.
-async fn check_history_size(
-    source: &PulsarSource,
-    topic: &str,
-    there: Option<(&PulsarRemote, &str)>,
-) -> Option<CheckRow> {
-    // The cut-over compares the history in any case.
-    let detail = exceeded_retention(source, topic, there).await.ok()??;
-    let checked = Checked::new(Some(topic), "history", (Grade::Failed, detail));
-    Some(CheckRow { checked, finding: None, blocker: Some(BlockerReason::Trimmed) })
 }
 
 /// Grades the warnings again by what the remote has after `replicate`, and by what the cut-over reports.

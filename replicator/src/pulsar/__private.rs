@@ -9,6 +9,7 @@ pub use super::checks::preflight::remote::{
     check_copied_retention, check_limits, check_listed_name, keeps_subscribed,
 };
 pub use super::checks::preflight::schemas::check_schema_definitions;
+pub use super::checks::retention::dropped_backlog;
 pub use super::client::admin::{Reading, Readings};
 pub use super::failover::activity::Activity;
 pub use super::failover::batches::Applications;

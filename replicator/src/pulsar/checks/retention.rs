@@ -6,9 +6,10 @@ use georepl_cursor::Place;
 use crate::message::{Frame, unix_time_ms};
 use crate::partition::partition_of;
 use crate::pulsar::client::admin::{
-    Policy, Quota, Quotas, Reading, Retention, SubscriptionStats, TopicStats,
+    EffectivePolicies, Policy, Quota, Quotas, Reading, Retention, SubscriptionStats, TopicStats,
 };
-use crate::pulsar::{PulsarError, PulsarRemote};
+use crate::pulsar::failover::Clients;
+use crate::pulsar::{PulsarError, PulsarRemote, PulsarSource};
 use crate::verify::{Item, Provenance, VerifyError};
 
 /// What a policy of the remote does to the copies.
@@ -221,6 +222,28 @@ impl PulsarRemote {
         }
         Ok(threats)
     }
+}
+
+/// Says which backlog of the source's partition the remote's TTL or quota would drop, and the source's own does not.
+pub async fn dropped_backlog(
+    (source, here): (&PulsarSource, &str),
+    (remote, there): (&PulsarRemote, &str),
+) -> Result<Option<String>, PulsarError> {
+    let mut stats = source.admin().backlog_stats(here).await?;
+    // These default limits are the source's.
+    (stats.quota_bytes, stats.quota_seconds) = (None, None);
+    let limits = async |policies: EffectivePolicies<'_>| -> Result<_, PulsarError> {
+        Ok((policies.ttl_seconds().await?, policies.quotas().await?.if_set().unwrap_or_default()))
+    };
+    let ours = limits(source.admin().policies(here)).await?;
+    let theirs = limits(remote.cluster.admin().policies(there)).await?;
+    let dropped = |name: &str, (ttl, quotas): &(Policy<u64>, Quotas)| {
+        let threats = threats_to_backlog(&stats, name, ttl, *quotas, unix_time_ms());
+        threats.into_iter().find(|threat| matches!(threat, Threat::Backlog(_)))
+    };
+    let names = Clients::of(&stats, 0).subscriptions;
+    let mut kept = names.iter().filter(|name| dropped(name, &ours).is_none());
+    Ok(kept.find_map(|name| dropped(name, &theirs)).map(|threat| threat.to_string()))
 }
 
 /// For a topic of this size that has no subscription.

@@ -214,6 +214,30 @@ fn size_limit_must_hold_the_copies_of_the_history() {
 }
 
 #[test]
+fn remotes_own_ttl_or_larger_partition_count_fails_before_any_write() {
+    let route = Route::west_only(&SHARED);
+    let topic = route.with_backlog("orders");
+    route.set(
+        "east",
+        &format!("tenants/{}", route.tenant()),
+        r#"PUT  {"allowedClusters":["east"]}"#,
+    );
+    route.set("east", &route.space(), r#"PUT  {"replication_clusters":["east"]}"#);
+    route.set("east", &route.space(), "POST messageTTL 1");
+    until("the backlog to be older than the TTL", || {
+        let [report, _] = route.shell.run(&route.line("check", &route.all("--policies")), 0);
+        report.contains("exceeds the remote's TTL").then_some(())
+    });
+    route.require_refusal(&topic, "ttl");
+    route.set("east", &route.space(), "DELETE messageTTL null");
+
+    let wide = format!("persistent://{}/wide", route.namespace);
+    route.create_partitions("wide", 2);
+    route.set("east", &wide, "PUT partitions 4");
+    route.require_refusal(&topic, "partitions");
+}
+
+#[test]
 fn cutover_warns_of_history_that_migrate_blocks_on() {
     let route = Route::west_only(&SHARED);
     let topic = route.with_history("history");
