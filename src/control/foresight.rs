@@ -45,6 +45,15 @@ impl Foresight<'_> {
         Some(CheckRow { checked, finding: None, blocker: Some(BlockerReason::Trimmed) })
     }
 
+    /// Fails if an earlier run has copied the partition into a namespace that the remote lacks now.
+    pub(super) async fn deleted_copies(&self, remote_name: &str) -> Option<CheckRow> {
+        let ((source, here), (remote, there)) = (self.source, self.remote);
+        let anchor = source.inspect(here).await.ok()?.anchors.remove(remote_name)?;
+        let loss = remote.require_copies(there, self.source, &anchor.progress).await.err()?;
+        let checked = Checked::new(Some(here), "repeats", (Grade::Failed, loss.to_string()));
+        Some(CheckRow { checked, finding: None, blocker: None })
+    }
+
     /// `replicate` adds partitions, but Pulsar removes none.
     async fn has_more_partitions(&self) -> Option<bool> {
         let ((source, here), (remote, there)) = (self.source, self.remote);

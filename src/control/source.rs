@@ -161,6 +161,9 @@ pub(super) async fn check(
                 let remote = (&client, &*names.apply(topic));
                 let foresight = Foresight { source: (source, topic), remote, gets_retention: true };
                 rows.extend(Box::pin(foresight.history_size()).await);
+                rows.extend(
+                    Box::pin(foresight.deleted_copies(to.name().unwrap_or_default())).await,
+                );
             }
             for mut finding in std::mem::take(&mut findings) {
                 let mut blocker = None;

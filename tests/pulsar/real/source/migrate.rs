@@ -238,6 +238,24 @@ fn remotes_own_ttl_or_larger_partition_count_fails_before_any_write() {
 }
 
 #[test]
+fn deleted_trial_copy_fails_the_check_until_it_is_resent() {
+    let route = Route::west_only(&SHARED);
+    let topic = route.with_history("history");
+    route.shell.run(&route.line("replicate", &route.all("--policies")), 0);
+    route.set("east", &topic, "DELETE ?force=true null");
+    route.set("east", &route.space(), "DELETE  null");
+    let [report, _] = route.shell.run(&route.migrate_line("--stop true"), 1);
+    assert!(
+        report.contains("georepl resend") && report.contains("has changed nothing"),
+        "{report}"
+    );
+    let Route { west, east, .. } = &route;
+    route.shell.run(&format!("resend --remote east {topic} --yes --region {west} --to {east}"), 0);
+    route.shell.run(&route.migrate_line("--stop true"), 0);
+    assert_eq!(SHARED.numbers("east", &topic), [0, 1, 2, 3, 4]);
+}
+
+#[test]
 fn cutover_warns_of_history_that_migrate_blocks_on() {
     let route = Route::west_only(&SHARED);
     let topic = route.with_history("history");
