@@ -112,6 +112,9 @@ impl Policies {
             }
             sync.inherit_retention(&state.settings, &mut claims).await?;
             let returning = rules.live.map_or(&[][..], |it| it.received_from(state.id()));
+            if returning.iter().any(|name| name == RETENTION) {
+                sync.return_to_default_retention(&state.settings).await?;
+            }
             sync.source.retain(|name, _| match split(name) {
                 (SUBSCRIPTION_PROPERTIES, subscription) => {
                     !exists || state.subscriptions.contains(subscription)
@@ -360,6 +363,19 @@ impl Change<'_> {
                                  a retention on the remote's namespace, or use a superuser"
                         .into();
                 self.findings.push(unseen);
+            }
+        }
+        Ok(())
+    }
+
+    /// A retention that the source has from the remote may stand for the remote's default, which then still applies.
+    async fn return_to_default_retention(&mut self, remote: &Settings) -> Result<(), PulsarError> {
+        if let (Resource::Namespace(name), Some(policy), None) =
+            (self.resource, self.source.get(RETENTION), remote.get(RETENTION))
+        {
+            let current = Current::Default(self.policies.default_retention(name).await?);
+            if inherit(policy, &current, &self.source) == Inherited::Nothing {
+                self.source.remove(RETENTION);
             }
         }
         Ok(())

@@ -256,6 +256,20 @@ fn deleted_trial_copy_fails_the_check_until_it_is_resent() {
 }
 
 #[test]
+#[ignore = "slow: .ci/full releases"]
+fn releases_move_back_to_a_default_retention() {
+    let defaults = "--conf defaultRetentionTimeInMinutes=1440 --conf defaultRetentionSizeInMB=-1";
+    let clusters = with_tokens("4.0.7", "4.0.7", defaults);
+    let route = Route::with_role(&clusters, Role::TenantAdmin);
+    let topic = route.with_backlog("t");
+    let [report, _] = route.shell.run(&route.migrate_line("--stop true"), 0);
+    route.run_advice(&report, "remote remove");
+    let Route { west, east, .. } = &route;
+    route.shell.run(&format!("migrate --from {east} --to {west} {topic} --stop true"), 0);
+    assert_eq!(route.show("west", &route.space(), "retention"), Value::Null);
+}
+
+#[test]
 fn cutover_warns_of_history_that_migrate_blocks_on() {
     let route = Route::west_only(&SHARED);
     let topic = route.with_history("history");
