@@ -173,7 +173,9 @@ async fn execute(
             let topics = replicate::named_or_matching(admin, topics, &patterns).await?;
             let subscriptions =
                 Vec::from_iter(patterns.planned.iter().flat_map(|plan| plan.subscriptions.clone()));
-            let mut stated = Stated { map, carry: Some(policies.carry(&subscriptions)) };
+            let carry = policies.carry(&subscriptions);
+            let mut stated =
+                Stated { map, carry: (!policies.replaces_stored).then(|| carry.clone()) };
             let admin = &admin.clone().matching(patterns.parse()?);
             // A daemon would use only what its file says.
             if let Some(to) = to.clone().filter(|to| to.has_admin() && patterns.planned.is_empty())
@@ -181,7 +183,7 @@ async fn execute(
                 stated =
                     stated.completed(admin, &Remote::Pulsar(to), &topics, inbox, outbox).await?;
             }
-            let (names, carry) = (stated.map.parse()?, stated.carry.unwrap_or_default());
+            let (names, carry) = (stated.map.parse()?, stated.carry.unwrap_or(carry));
             let check =
                 Box::pin(source::check(admin, to.as_ref(), &names, &carry, &topics, &patterns));
             cancellable(inbox, outbox, &progress, check).await?

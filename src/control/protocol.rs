@@ -407,6 +407,9 @@ pub(crate) struct PolicyFlags {
     /// An older owner may ignore it, because that changes every namespace.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) shared_namespaces: Vec<String>,
+    /// A replication with exactly these values follows the check, so those of earlier runs do not count.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) replaces_stored: bool,
 }
 
 impl PolicyFlags {

@@ -121,7 +121,7 @@ pub(crate) struct SharedArg {
 
 impl From<PolicyArgs> for PolicyFlags {
     fn from(PolicyArgs { policies, permissions, shared }: PolicyArgs) -> Self {
-        Self { policies, permissions, shared_namespaces: shared.namespaces }
+        Self { policies, permissions, shared_namespaces: shared.namespaces, replaces_stored: false }
     }
 }
 

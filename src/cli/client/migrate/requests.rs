@@ -52,6 +52,7 @@ impl Migration {
                 policies: true,
                 permissions: !args.no_permissions,
                 shared_namespaces,
+                replaces_stored: false,
             },
             forward: args.forward,
             remote_byte_rate: args.remote_byte_rate,
@@ -67,7 +68,7 @@ impl Migration {
     pub(super) fn check(&self) -> Command {
         Command::CheckSource {
             to: Some(self.to.clone()),
-            policies: self.policies.clone(),
+            policies: PolicyFlags { replaces_stored: true, ..self.policies.clone() },
             map: self.map.clone(),
             topics: self.topics.clone(),
             patterns: self.globs.clone(),

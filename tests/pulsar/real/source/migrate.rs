@@ -270,6 +270,19 @@ fn releases_move_back_to_a_default_retention() {
 }
 
 #[test]
+fn no_permissions_overrides_an_earlier_run() {
+    let route = Route::with_role(&LTS, Role::TenantAdmin);
+    route.with_backlog("orders");
+    route.shell.run(&route.line("replicate", &route.all("--policies --permissions")), 0);
+    route.set("west", &route.space(), r#"POST permissions/billing ["consume"]"#);
+    let said = route.failure(&route.migrate_line("--no-permissions --stop true"));
+    assert!(
+        said.contains("has changed nothing") && !said.contains("using --permissions"),
+        "{said}"
+    );
+}
+
+#[test]
 fn cutover_warns_of_history_that_migrate_blocks_on() {
     let route = Route::west_only(&SHARED);
     let topic = route.with_history("history");
