@@ -242,6 +242,12 @@ impl Run {
         for partition in report.partitions.iter_mut().filter(|_| !retries) {
             partition.replicating &= self.copying.borrow().has_other_owner(&partition.topic);
         }
+        // A cut-over that has run out of time has examined no topic.
+        if let (Some(stall), [], [blocker]) =
+            (self.copying.borrow().describe_stall(), &*report.partitions, &mut *report.blockers)
+        {
+            blocker.detail += &format!("; {stall}");
+        }
         let view = self.migration.view(report.partitions.iter().map(|partition| &partition.topic));
         let context = text::Context {
             leaves_subscriptions: false,

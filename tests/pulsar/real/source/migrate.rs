@@ -283,6 +283,15 @@ fn no_permissions_overrides_an_earlier_run() {
 }
 
 #[test]
+fn timeout_names_the_topic_that_is_stalled() {
+    let route = Route::west_only(&SHARED);
+    let topic = route.with_backlog("large");
+    SHARED.java(format!("produce west {topic} --from 3 --count 1 --size 200000"));
+    let report = route.shell.json(&route.migrate_line("--stop true --timeout 12s"), 1);
+    assert!(report["blockers"].to_string().contains(&topic), "{report}");
+}
+
+#[test]
 fn cutover_warns_of_history_that_migrate_blocks_on() {
     let route = Route::west_only(&SHARED);
     let topic = route.with_history("history");
