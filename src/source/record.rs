@@ -149,7 +149,9 @@ pub(crate) fn remote_loss(progress: &Progress) -> Option<Finding> {
 }
 
 pub(crate) fn never_replicated(topic: &str, remote: &str) -> Error {
-    let message = format!("{topic} was never replicated to {remote}; see georepl status");
+    let message = format!(
+        "{topic} was never replicated to {remote}, or that replication was removed; see georepl status"
+    );
     Error::new(ErrorKind::NotFound, message)
 }
 
