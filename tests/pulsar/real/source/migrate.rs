@@ -292,6 +292,20 @@ fn timeout_names_the_topic_that_is_stalled() {
 }
 
 #[test]
+fn move_back_names_a_grant_that_was_revoked_meanwhile() {
+    let route = Route::with_role(&LTS, Role::TenantAdmin);
+    let topic = route.with_backlog("t");
+    route.set("west", &route.space(), r#"POST permissions/contractor ["consume"]"#);
+    let [report, _] = route.shell.run(&route.migrate_line("--stop true"), 0);
+    route.run_advice(&report, "remote remove");
+    route.set("east", &route.space(), "DELETE permissions/contractor null");
+    let Route { west, east, .. } = &route;
+    let [report, log] =
+        route.shell.run(&format!("migrate --from {east} --to {west} {topic} --stop true"), 0);
+    assert!(log.contains("permission/contractor") && log.contains("revoked"), "{report}{log}");
+}
+
+#[test]
 fn cutover_warns_of_history_that_migrate_blocks_on() {
     let route = Route::west_only(&SHARED);
     let topic = route.with_history("history");
