@@ -20,6 +20,8 @@ use crate::pulsar::client::error::{PulsarError, one_line};
 pub(super) const SHARED_TIME: Duration = Duration::from_secs(2);
 
 const STATS: &str = "stats?subscriptionBacklogSize=false";
+/// A cursor has no position while a broker creates it.
+const INCOMPLETE_DELAYS: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(1)];
 const COMPACTION_POLL: Duration = Duration::from_millis(200);
 
 /// A topic's `internal-info`, which a broker reads from the metadata store.
@@ -133,13 +135,18 @@ impl Admin<'_> {
 
     pub(crate) async fn internal_stats(self, topic: &str) -> Result<InternalStats, AdminError> {
         let path = topic_resource(topic, "internalStats")?;
-        let body = self.reading(&path).await?.bytes()?;
-        match serde_json::from_slice(&body) {
-            Ok(stats) => Ok(InternalStats { response_bytes: body.len(), ..stats }),
-            Err(error) => Err(AdminError::Incomplete {
-                topic: topic.into(),
-                cause: one_line(&error.to_string()),
-            }),
+        let (mut admin, mut delays) = (self, INCOMPLETE_DELAYS.into_iter());
+        loop {
+            let body = admin.reading(&path).await?.bytes()?;
+            match (serde_json::from_slice(&body), delays.next()) {
+                (Ok(stats), _) => return Ok(InternalStats { response_bytes: body.len(), ..stats }),
+                (Err(_), Some(delay)) => tokio::time::sleep(delay).await,
+                (Err(error), None) => {
+                    let cause = one_line(&error.to_string());
+                    return Err(AdminError::Incomplete { topic: topic.into(), cause });
+                }
+            }
+            admin.reading = None;
         }
     }
 
