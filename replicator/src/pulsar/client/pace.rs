@@ -58,6 +58,11 @@ impl Pace {
         now
     }
 
+    /// The time between two requests. Zero while nothing limits them.
+    pub(crate) fn spacing(&self) -> Duration {
+        self.schedule.lock().spacing(Instant::now(), self.cap)
+    }
+
     /// A broker has answered 429 to the request that [`admit`](Self::admit) has returned this time for.
     pub(super) fn on_rejection(&self, admitted: Instant) {
         if let Some(rate) = self.schedule.lock().on_rejection(admitted, Instant::now()) {
@@ -75,10 +80,14 @@ impl Schedule {
         })
     }
 
-    fn reserve(&mut self, now: Instant, cap: Option<NonZeroU32>) -> Instant {
+    fn spacing(&self, now: Instant, cap: Option<NonZeroU32>) -> Duration {
         let rate = self.rate(now).min(cap.map_or(f64::INFINITY, |cap| cap.get().into()));
+        Duration::from_secs_f64(rate.recip())
+    }
+
+    fn reserve(&mut self, now: Instant, cap: Option<NonZeroU32>) -> Instant {
         let turn = self.next.map_or(now, |next| next.max(now));
-        self.next = Some(turn + Duration::from_secs_f64(rate.recip()));
+        self.next = Some(turn + self.spacing(now, cap));
         self.window = Some(match self.window {
             Some((start, current, earlier)) if now < start + WINDOW => {
                 (start, current + 1, earlier)

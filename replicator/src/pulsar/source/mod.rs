@@ -101,6 +101,8 @@ const CONCURRENT_REQUESTS: usize = 16;
 const SURVEY_INTERVAL_MIN: Duration = Duration::from_secs(5);
 /// Limits the surveys of all topics together to about 50 per second.
 const SURVEY_INTERVAL_PER_CURSOR: Duration = Duration::from_millis(20);
+/// A topic's share of a limited admin rate in each interval. Its polls use about half, so that they delay no other request.
+const REQUESTS_PER_SURVEY: u32 = 8;
 
 /// A Pulsar cluster to replicate from. One value serves all its topics.
 pub struct PulsarSource {
@@ -479,7 +481,8 @@ impl PulsarSource {
     #[doc(hidden)]
     pub fn survey_interval(&self) -> Duration {
         let cursors = u32::try_from(Arc::strong_count(&self.open_cursors)).unwrap_or(u32::MAX);
-        SURVEY_INTERVAL_MIN.max(SURVEY_INTERVAL_PER_CURSOR * cursors)
+        let limited = self.cluster.config.pace.spacing() * REQUESTS_PER_SURVEY;
+        SURVEY_INTERVAL_MIN.max(SURVEY_INTERVAL_PER_CURSOR.max(limited) * cursors)
     }
 
     /// Fails if the cluster has another name, unless that is the remote's, which needs an alias.
