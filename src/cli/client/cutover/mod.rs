@@ -34,7 +34,9 @@ pub(super) async fn run(args: CutoverArgs, interrupt: Interrupt) -> Result<Healt
     let from = args.bookies.apply(from, None)?;
     let (map, run) = (Renames::from(args.map), if args.dry_run { Run::Dry } else { Run::Real });
     let leaves_subscriptions = subscriptions.iter().any(|glob| glob != "*");
-    let context = text::Context { leaves_subscriptions, renames: map.0.clone(), ..<_>::default() };
+    let selected = if leaves_subscriptions { subscriptions.clone() } else { Vec::new() };
+    let context =
+        text::Context { subscriptions: selected, renames: map.0.clone(), ..<_>::default() };
     let mut stop =
         args.stop.map(Stop::command).transpose()?.or_else(|| args.confirm.then(Stop::confirm));
     let request = CutoverRequest {

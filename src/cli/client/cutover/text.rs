@@ -16,8 +16,8 @@ use crate::cli::exit::Health;
 /// What the text needs to know of the command.
 #[derive(Default)]
 pub(in crate::cli::client) struct Context {
-    /// The command has selected only some subscriptions.
-    pub(in crate::cli::client) leaves_subscriptions: bool,
+    /// The values of `--subscription`, unless they select all.
+    pub(in crate::cli::client) subscriptions: Vec<String>,
     /// The values of `--map`.
     pub(in crate::cli::client) renames: Vec<String>,
     /// The warnings that the command has printed already, each after its topics.
@@ -198,12 +198,12 @@ fn next_steps(
         steps.push(format!(
             "start the consumers on {to}, each with a restart, and then the producers"
         ));
-        steps.push(match context.leaves_subscriptions {
-            false => format!(
+        steps.push(match context.subscriptions.is_empty() {
+            true => format!(
                 "delete georepl's subscriptions in {from}:\n    {}",
                 command(Remedy::RemoveIfDrained)
             ),
-            true => {
+            false => {
                 "once no other subscription has to move, clean up with georepl remote remove".into()
             }
         });
@@ -216,9 +216,8 @@ fn next_steps(
         return Ok(());
     }
     let renames = context.renames.iter().flat_map(|rename| ["--map", rename]);
-    let options = renames
-        .chain(report.consumers_only.then_some("--consumers-only"))
-        .map(Into::into)
-        .collect();
+    let selected = context.subscriptions.iter().flat_map(|glob| ["--subscription", glob]);
+    let stage = ["--consumers-only"].into_iter().chain(selected).filter(|_| report.consumers_only);
+    let options = renames.chain(stage).map(Into::into).collect();
     writeln!(out, "to stay on {from} instead, run\n    {}", command(Remedy::Undo { options }))
 }

@@ -250,7 +250,7 @@ impl Run {
         }
         let view = self.migration.view(report.partitions.iter().map(|partition| &partition.topic));
         let context = text::Context {
-            leaves_subscriptions: false,
+            subscriptions: Vec::new(),
             renames: self.migration.renames(),
             shown: self.screen.shown(),
             has_checked: true,

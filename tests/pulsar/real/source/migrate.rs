@@ -306,6 +306,23 @@ fn move_back_names_a_grant_that_was_revoked_meanwhile() {
 }
 
 #[test]
+fn printed_undo_of_a_stage_leaves_the_earlier_stage() {
+    let route = Route::west_only(&SHARED);
+    let topic = route.with_backlog("t");
+    route.admin(format!("subscribe {topic} audit"));
+    let line = route.line("replicate", &route.all("--policies --subscriptions --follow"));
+    let _replication = route.shell.spawn(&line);
+    route.arrive(&topic, 0..3);
+    let stage = |name| {
+        let options = format!("--consumers-only --subscription {name}");
+        route.shell.run(&route.line("cutover", &route.all(&options)), 0).concat()
+    };
+    stage("app");
+    SHARED.java(format!("consume east {topic} app --count 1"));
+    route.run_advice(&stage("audit"), "cutover --undo");
+}
+
+#[test]
 fn cutover_warns_of_history_that_migrate_blocks_on() {
     let route = Route::west_only(&SHARED);
     let topic = route.with_history("history");
