@@ -98,9 +98,13 @@ impl Finding {
 
     /// The detail and the remedies as one line, for the released fields that are text.
     pub fn text(&self, source: Option<&str>) -> String {
+        self.advice(source).iter().fold(self.detail.clone(), |text, step| format!("{text}; {step}"))
+    }
+
+    /// Each remedy's purpose and commands.
+    pub(crate) fn advice(&self, source: Option<&str>) -> Vec<String> {
         let scope = Scope { source: source.map(Into::into), ..Scope::default() };
-        let steps = remedy::render(&[self], &scope, usize::MAX);
-        steps.iter().fold(self.detail.clone(), |text, step| format!("{text}; {step}"))
+        remedy::render(&[self], &scope, usize::MAX).iter().map(ToString::to_string).collect()
     }
 
     /// As [`text`](Self::text), after the subscription if the finding has one.

@@ -185,7 +185,7 @@ impl Target<'_> {
                 let options = [&options[..], &["--yes".into()]].concat();
                 Some(vec![self.to_remote(
                     ("failover", "--match=*"),
-                    self.selector(None)?,
+                    self.whole_topics()?,
                     None,
                     &options,
                 )])
@@ -195,7 +195,7 @@ impl Target<'_> {
                 let whole = self.scope.selection.as_ref().filter(|selection| {
                     !selection.matching.is_empty() && selection.is_only(&self.topics, None)
                 });
-                let topics = whole.map(Selection::arguments).or_else(|| self.selector(None))?;
+                let topics = whole.map(Selection::arguments).or_else(|| self.whole_topics())?;
                 Some(vec![self.to_remote(("cutover --undo", "--match=*"), topics, None, options)])
             }
             Remedy::Clear => for_each(&["clear"], &["--yes"]),
@@ -219,6 +219,17 @@ impl Target<'_> {
             }
             _ => (names.len() <= self.limit).then(|| names.into_iter().map(Into::into).collect()),
         }
+    }
+
+    /// As [`selector`](Self::selector), for a switch. Applications move with all partitions of a topic.
+    fn whole_topics(&self) -> Option<Vec<String>> {
+        let mut arguments = self.selector(None)?;
+        for argument in arguments.iter_mut().filter(|argument| self.topics.contains(&&***argument))
+        {
+            *argument = super::root(argument).into();
+        }
+        arguments.dedup();
+        Some(arguments)
     }
 
     /// `all` is the option with which the command selects every topic.

@@ -66,9 +66,15 @@ impl Job {
 
     /// Logs a finding with its commands, for the first few topics that have it.
     pub(super) fn log_advice(&self, finding: &Finding) {
-        if let Some(detail) = self.quota.log_limit.admit(self.topic(), finding.detail.clone()) {
-            self.log_notice(&self.replication.describe(&Finding { detail, ..finding.clone() }));
-        }
+        let (topic, remote) = self.link();
+        let Some(detail) = self.quota.log_limit.admit(topic, finding.detail.clone()) else {
+            return;
+        };
+        let line = Finding { detail, remedies: Vec::new(), ..finding.clone() }.line(None);
+        // The last field ends the line, so its command can be pasted.
+        let advice = self.replication.advise(finding);
+        let remedy = (!advice.is_empty()).then(|| tracing::field::display(&advice));
+        tracing::warn!(target: super::NOTICES, topic, remote, remedy, "{line}");
     }
 
     /// Logs a warning that `replicate --follow` prints.

@@ -26,7 +26,7 @@ impl LogLimit {
         match *lines {
             ..LINES_PER_CAUSE => Some(message),
             LINES_PER_CAUSE => Some(format!(
-                "{message} (not logged again for a minute; georepl why shows all topics)"
+                "{message} (not logged again for a minute; georepl status shows all topics)"
             )),
             _ => None,
         }

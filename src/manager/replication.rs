@@ -511,6 +511,11 @@ impl Replication {
         finding.line(self.0.state.borrow().address.as_deref())
     }
 
+    /// Only the finding's remedies.
+    pub(super) fn advise(&self, finding: &Finding) -> String {
+        finding.advice(self.0.state.borrow().address.as_deref()).join("; ")
+    }
+
     /// What a replication that has succeeded has left out by design.
     #[doc(hidden)]
     pub fn notices(&self) -> Vec<&'static str> {

@@ -85,9 +85,11 @@ mod tests {
 
     #[test]
     fn each_misplaced_consumer_gets_a_command_with_its_arguments() {
-        let options =
-            RunOptions { topic: Some("persistent://c/d/t".into()), ..RunOptions::default() };
-        let advice = SwitchAdvice::new(("persistent://a/b/t", "east"), &options);
+        let options = RunOptions {
+            topic: Some("persistent://c/d/t-partition-1".into()),
+            ..RunOptions::default()
+        };
+        let advice = SwitchAdvice::new(("persistent://a/b/t-partition-1", "east"), &options);
         let command = |stored: &str| {
             let results = [("app".into(), serde_json::from_str(stored).unwrap())].into();
             let text = advice.on_results(&results).pop()?.text(Some("pulsar://west"));
