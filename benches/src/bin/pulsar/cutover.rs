@@ -286,8 +286,12 @@ impl<'a> Migration<'a> {
         let stopped = Instant::now();
         // A command that has failed before "ready" reads no confirmation.
         let _ = writeln!(keyboard);
-        said.extend(lines);
-        let downtime = stopped.elapsed();
+        let mut downtime = Duration::ZERO;
+        // The answer is the last line.
+        for line in lines {
+            downtime = stopped.elapsed();
+            said.push(line);
+        }
         let usage = cutover
             .join()
             .map_err(|_| "cutover's thread has panicked")?

@@ -65,18 +65,20 @@ pub(super) async fn run(args: MigrateArgs, interrupt: Interrupt) -> Result<Healt
         }
         answer = Box::pin(run.switch(&mut stop, start)) => answer,
     };
-    // A broker refuses an Exclusive producer while the replication is connected, so the answer waits for this.
     end_replication();
+    // The anchors take about 10 ms each to close. The consumers can start meanwhile.
+    let health = match answer {
+        Ok(Some(report)) => run.print_answer(report, &checked, false),
+        Err(failure) if !run.interrupt.is_set() => Err(failure),
+        Ok(None) | Err(_) => Err(run.interruption()),
+    };
+    // A broker refuses an Exclusive producer while the replication is connected, so the exit waits for this.
     if let Err(failure) = replication.await
         && !failure.is_interruption
     {
         say(format_args!("warning: the replication has not ended cleanly: {failure}"));
     }
-    match answer {
-        Ok(Some(report)) => run.print_answer(report, &checked, false),
-        Err(failure) if !run.interrupt.is_set() => Err(failure),
-        Ok(None) | Err(_) => Err(run.interruption()),
-    }
+    health
 }
 
 impl Run {
