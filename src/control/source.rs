@@ -189,7 +189,7 @@ pub(super) async fn check(
     }
     let row = |checked: Checked| {
         let topic = checked.topic.as_ref().filter(|_| checked.aspect == "repeats");
-        CheckRow { finding: topic.and_then(|it| refusals.remove(it)), checked, blocker: None }
+        CheckRow { finding: topic.and_then(|topic| refusals.remove(topic)), checked, blocker: None }
     };
     rows.splice(..0, findings.into_iter().map(row));
     rows.sort_by(|a, b| a.checked.topic.cmp(&b.checked.topic));

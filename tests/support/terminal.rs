@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 const ROWS: NonZero<u16> = NonZero::new(30).unwrap();
 const COLUMNS: NonZero<u16> = NonZero::new(100).unwrap();
-const PATIENCE: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 
 /// A running command and its screen.
 pub struct Terminal {
@@ -62,7 +62,7 @@ impl Terminal {
             if phrases.iter().all(|phrase| screen.contains(phrase)) {
                 return screen;
             }
-            assert!(!has_ended && start.elapsed() < PATIENCE, "no {phrases:?} in:\n{screen}");
+            assert!(!has_ended && start.elapsed() < TIMEOUT, "no {phrases:?} in:\n{screen}");
             std::thread::sleep(Duration::from_millis(20));
         }
     }

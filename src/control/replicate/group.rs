@@ -179,7 +179,7 @@ impl<'a> Group<'a> {
                 .extend(notices.map(|it| Finding::new("notice", it).topic(replication.topic())));
         }
         let mut warnings =
-            Vec::from_iter(group(&findings).iter().flat_map(|it| it.lines(usize::MAX)));
+            Vec::from_iter(group(&findings).iter().flat_map(|group| group.lines(usize::MAX)));
         let (misplaced, scope) =
             (Vec::from_iter(self.started().flat_map(advice)), scope(self.manager));
         warnings.extend(group(&misplaced).iter().map(|alike| alike.summary(&scope)));

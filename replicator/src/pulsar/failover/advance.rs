@@ -58,7 +58,7 @@ pub(super) enum Use {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Remote {
     pub(super) has_application: bool,
-    /// It shows no client from before an unload, or from before the subscription has moved away.
+    /// The counters show no client from before an unload, or from before the subscription has moved away.
     pub(super) sample: Sample,
     /// It has acknowledged a copy that the last sync has not.
     pub(super) is_past_sync: bool,

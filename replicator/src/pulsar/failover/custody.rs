@@ -55,7 +55,7 @@ pub(super) struct LateCopies<'a> {
     pub(super) copies_end: End,
     /// All subscriptions of the source.
     pub(super) subscriptions: Vec<&'a String>,
-    /// Those that have moved and lack no message, and whether the sync has a position for each.
+    /// The subscriptions that have moved and lack no message, and whether the sync has a position for each.
     pub(super) complete: BTreeMap<&'a String, bool>,
 }
 

@@ -44,7 +44,7 @@ pub struct Synced {
     /// A cut-over has ended its sync.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_moved: bool,
-    /// That cut-over has left the producers at the source.
+    /// The subscription's cut-over has left the producers at the source.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_early: bool,
     /// A consumer has used it at the source since that cut-over.

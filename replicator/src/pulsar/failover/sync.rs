@@ -182,7 +182,7 @@ impl SubscriptionSync {
     /// A subscription's mark-delete position at the remote, as of the last sync.
     #[doc(hidden)]
     pub fn mark_delete(&self, name: &str) -> Option<Place> {
-        self.state.machines.get(name).map(|it| it.acked().mark_delete)
+        self.state.machines.get(name).map(|machine| machine.acked().mark_delete)
     }
 
     /// The topics at the first sync. Store it with the anchor, and give it to the next process.

@@ -154,7 +154,7 @@ pub(super) struct Advance {
     pub(super) earlier: Option<Counters>,
     /// Without those, an acknowledgement counts only if it is later than this.
     pub(super) after: Sample,
-    /// Its entries that the remote would deliver, and that the source had not delivered at the last sync.
+    /// The advance's entries that the remote would deliver, and that the source had not delivered at the last sync.
     pub(super) entries: u64,
     /// The sync in the other direction expires entries at the source.
     pub(super) is_two_way: bool,

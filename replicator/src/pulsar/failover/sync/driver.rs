@@ -194,7 +194,7 @@ impl Driver<'_, '_> {
         })
     }
 
-    /// It also records the copies that have arrived since a switch.
+    /// Returns the results of the moved subscriptions, and records the copies that have arrived since a switch.
     async fn find_moved(&mut self) -> Result<BTreeMap<String, Synced>, PulsarError> {
         let (Some(records), Some(view)) = (&self.records, &self.facts.state.latest) else {
             return Ok(BTreeMap::new());

@@ -118,7 +118,8 @@ impl PartitionSync {
 
     /// What the scans since the last call have read of the remote. It is empty unless it ends where the topic does.
     pub fn take_tail(&mut self) -> Tail {
-        let tail = self.0.state.found.census.as_mut().map(|it| std::mem::take(&mut it.tail));
+        let tail =
+            self.0.state.found.census.as_mut().map(|census| std::mem::take(&mut census.tail));
         let last = self.0.state.latest.as_ref().and_then(|remote| remote.ledgers.last());
         tail.filter(|it| it.last() == last).unwrap_or_default()
     }

@@ -72,7 +72,7 @@ pub(super) struct Facts<'a> {
     pub(super) state: &'a mut State,
     /// The source's, as they were read before the round.
     pub(super) positions: &'a Positions,
-    /// Those of the previous round, until this one replaces them.
+    /// The previous round's results, until this round replaces them.
     pub(super) results: &'a mut BTreeMap<String, Synced>,
 }
 
