@@ -83,10 +83,11 @@ impl Move {
         self.usage.backlog == UNKNOWN_BACKLOG
     }
 
-    /// The time of a failover, unless the subscription has moved back in the new cluster since. `now` is its cursor there.
-    pub(super) fn failover_ms_unless_reset(self, now: &Acked, ledgers: &Ledgers) -> Option<u64> {
+    /// The time of a failover, and the entries of its backlog that the subscription has acknowledged in the new cluster
+    /// since. That count is negative after a reset. `now` is the cursor there.
+    pub(super) fn since_failover(self, now: &Acked, ledgers: &Ledgers) -> Option<(u64, i64)> {
         let then = self.remote.filter(|_| self.is_failover())?;
-        (then.acked_since(now, ledgers) >= 0).then_some(then.time_ms())
+        Some((then.time_ms(), then.acked_since(now, ledgers)))
     }
 
     /// The source's subscription at the move.

@@ -31,6 +31,8 @@ pub(super) struct Audit {
     pub(super) is_acked: bool,
     /// In two-way replication, the place after the last echo whose original the remote has acknowledged.
     pub(super) ahead: Option<Place>,
+    /// The same for the originals before the remote's mark-delete position.
+    pub(super) ahead_in_order: Option<Place>,
     /// The entries that the latest run has found by content.
     pub(super) matched: u64,
 }
@@ -87,13 +89,15 @@ pub(super) async fn run(
         let covered =
             machine.deliverable().chain(machine.passed()).chain(acked.ranges.iter().cloned());
         let uncovered = uncovered(from..to, covered, (history_end, &positions.ledgers));
-        let ahead = audits.get(name).and_then(|it| it.ahead).filter(|it| *it > acked.mark_delete);
+        let still_ahead = |place: Option<Place>| place.filter(|place| *place > acked.mark_delete);
+        let previous = audits.get(name);
         let audit = Audit {
             complete: start..to,
             missing: 0,
             first: None,
             is_acked: false,
-            ahead,
+            ahead: still_ahead(previous.and_then(|audit| audit.ahead)),
+            ahead_in_order: still_ahead(previous.and_then(|audit| audit.ahead_in_order)),
             matched: 0,
         };
         subjects.insert(name, Subject { machine, uncovered, audit, digest: None });
@@ -152,7 +156,11 @@ async fn search(
                 continue;
             }
             if *is_two_way && it.has_consumed_original(entry) {
-                it.audit.ahead = it.audit.ahead.max(Some(Place::after(entry.at)));
+                let end = Some(Place::after(entry.at));
+                it.audit.ahead = it.audit.ahead.max(end);
+                if entry.origin.map(Place::after) <= Some(it.machine.acked().mark_delete) {
+                    it.audit.ahead_in_order = it.audit.ahead_in_order.max(end);
+                }
             } else {
                 (it.audit.missing, is_missing) = (it.audit.missing + 1, true);
                 if *it.audit.first.get_or_insert(entry.at) == entry.at {

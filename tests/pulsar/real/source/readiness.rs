@@ -73,10 +73,22 @@ fn reset_is_followed_to_its_position_unless_the_standby_was_used() {
 #[test]
 fn return_takes_only_the_work_from_before_the_failover_for_done() {
     let route = Route::new(&SHARED);
-    let [worked, cleared] = ["worked", "cleared"].map(|name| route.with_backlog(name));
+    let topics = ["worked", "advanced", "carried", "doubtful", "cleared"];
+    let [worked, advanced, carried, doubtful, cleared] = topics.map(|name| {
+        let topic = route.with_backlog(name);
+        route.produce(&topic, 3..5);
+        topic
+    });
+    route.consume(&carried, "app --count 2 --leave 0");
     route.sync("");
     route.consume(&worked, "app --count 2");
-    route.admin(format!("unload {worked}"));
+    route.consume(&advanced, "app --count 3 --leave 1");
+    route.consume(&carried, "app --count 2 --leave 0");
+    // A crash leaves the same cursor after a reset that the sync has followed.
+    route.consume(&doubtful, "app --count 3 --leave 0");
+    for topic in [&worked, &advanced, &carried, &doubtful] {
+        route.admin(format!("unload {topic}"));
+    }
     // The failover's time has a resolution of one second.
     let unloaded = std::time::Instant::now();
     until("a later time", || (unloaded.elapsed().as_secs() >= 2).then_some(()));
@@ -85,15 +97,20 @@ fn return_takes_only_the_work_from_before_the_failover_for_done() {
     route.admin(format!("unload {cleared}"));
     route.sync("");
 
-    let back = |command: &str, topic: &str, status| {
-        let line = format!("{command} --from {} --to {} {topic}", route.east, route.west);
+    let back = |command: &str, topics: &str, status| {
+        let line = format!("{command} --from {} --to {} {topics}", route.east, route.west);
         route.shell.run(&line, status).concat()
     };
-    back("replicate --subscriptions", &worked, 0);
-    back("replicate --subscriptions", &cleared, 1);
-    back("cutover", &worked, 0);
-    assert_eq!(route.deliveries("west", &worked, "app"), [2]);
-    assert!(back("cutover", &cleared, 1).contains("would-lose"));
+    let finished = format!("{worked} {advanced} {carried}");
+    back("replicate --subscriptions", &finished, 0);
+    back("cutover", &finished, 0);
+    for (topic, backlog) in [(worked, [2, 3, 4]), (advanced, [1, 3, 4]), (carried, [0, 3, 4])] {
+        assert_eq!(route.deliveries("west", &topic, "app"), backlog);
+    }
+    for topic in [doubtful, cleared] {
+        back("replicate --subscriptions", &topic, 1);
+        assert!(back("cutover", &topic, 1).contains("would-lose"));
+    }
 }
 
 #[test]

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use super::super::audit::{self, Audit, Sides};
 use super::super::clients::Clients;
-use super::super::custody::{Custody, Subject};
+use super::super::custody::Custody;
 use super::super::indexes::Indexes;
 use super::super::limits;
 use super::super::machine::{Acks, Side};
@@ -366,11 +366,9 @@ impl Driver<'_, '_> {
     /// A lost primary's consumers have worked until its end, so it may return ahead of the last sync. That is no loss.
     async fn excuse_work_before_failover(&mut self) {
         let back = self.custody().reversed();
-        let Facts { positions, results, .. } = &mut self.facts;
+        let Facts { state, positions, results } = &mut self.facts;
         for (name, result) in results.iter_mut().filter(|(_, result)| result.ahead.is_some()) {
-            if let Some(moved) = back.moved(Subject::Subscription(name))
-                && let Some(time_ms) =
-                    moved.failover_ms_unless_reset(&positions.acked[name], &positions.ledgers)
+            if let Some(time_ms) = state.finished_work_ms(name, positions, &back)
                 && let Ok(true) =
                     self.remote.admin().is_cursor_older(&self.remote.name, name, time_ms).await
             {

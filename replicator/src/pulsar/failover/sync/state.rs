@@ -160,6 +160,28 @@ impl State {
         earlier_ranges.cloned().chain([now.mark_delete..carried]).any(has_open_entry)
     }
 
+    /// The time of the failover from the remote, if the acknowledgements that its cursor had by then are finished work.
+    ///
+    /// They are not if the subscription was reset. A broker stores a reset together with the individual acknowledgements
+    /// from before it, until the next acknowledgement. A crash brings those back, although the source is replaying their
+    /// messages. So they count only with a sign of a later acknowledgement.
+    pub(super) fn finished_work_ms(
+        &self,
+        name: &str,
+        positions: &Positions,
+        back: &Custody,
+    ) -> Option<u64> {
+        let here = &positions.acked[name];
+        let moved = back.moved(Subject::Subscription(name))?;
+        let (failover_ms, acked_since) = moved.since_failover(here, &positions.ledgers)?;
+        let has_no_holes = self.machines.get(name)?.acked().ranges.is_empty();
+        let has_advanced =
+            self.audits.get(name).is_some_and(|audit| audit.ahead_in_order.is_some());
+        let has_synced_holes = acked_since == 0 && !here.ranges.is_empty();
+        (acked_since >= 0 && (has_no_holes || has_advanced || has_synced_holes))
+            .then_some(failover_ms)
+    }
+
     /// The acknowledgements of chunks are always carried, because Pulsar's Shared dispatcher stops
     /// at a chunk whose first chunk is acknowledged.
     pub(super) fn choose_carried(&mut self, positions: &Positions, carries_individual: bool) {
