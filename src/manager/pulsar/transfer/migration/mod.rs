@@ -18,7 +18,9 @@ use georepl_replicator::pulsar::__private::{
 use georepl_replicator::pulsar::failover::{Compaction, Positions, SubscriptionSync};
 use georepl_replicator::pulsar::policies::{Origin, Policies, Resource};
 use georepl_replicator::pulsar::source::{Gap, GapKind, Omissions};
-use georepl_replicator::pulsar::{PulsarCursor, PulsarRemote, PulsarSource, partition_of};
+use georepl_replicator::pulsar::{
+    PulsarCursor, PulsarError, PulsarRemote, PulsarSource, partition_of,
+};
 use georepl_replicator::source::LogSource;
 use georepl_replicator::verify::Unsearched;
 use georepl_replicator::{Change, Source};
@@ -207,7 +209,10 @@ impl Migration<'_> {
             || !has_sent(&progress)
             || !matches!(client.partitions(root(&there)).await, Ok(None))
             || !self.records().is_in_failover(|topic| job.remote.selected.contains(topic)).await?
-            || client.require_copies(&there, (source, job.topic()), &progress).await.is_ok()
+            || !matches!(
+                client.require_copies(&there, (source, job.topic()), &progress).await,
+                Err(PulsarError::Unfit(_))
+            )
         {
             return Ok(());
         }
@@ -250,8 +255,16 @@ impl Migration<'_> {
         }
         match Box::pin(self.records().record_rebuild()).await {
             Err(error) if error.is_transient() => Err(error.into()),
-            // The gap then waits for an operator.
-            recorded => Ok(recorded.unwrap_or(false)),
+            Err(error) => {
+                let (topic, remote) = self.job.link();
+                tracing::warn!(
+                    topic,
+                    remote,
+                    "cannot tell whether the source was rebuilt after a failover, so a gap waits for an operator: {error}"
+                );
+                Ok(false)
+            }
+            Ok(is_rebuilt) => Ok(is_rebuilt),
         }
     }
 
