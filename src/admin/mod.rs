@@ -11,6 +11,8 @@ pub(crate) mod cutover;
 pub(crate) mod failover;
 mod ledgers;
 #[cfg(feature = "pulsar")]
+mod namespaces;
+#[cfg(feature = "pulsar")]
 pub(crate) mod policies;
 #[cfg(feature = "pulsar")]
 mod pulsar;

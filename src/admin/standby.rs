@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 use georepl_replicator::pulsar::__private::{
     Comparison, Lockout, PartitionSync, Purpose, Standby as RemoteCopy, Unshared, lockouts,
-    topics_in,
+    visible_partitions,
 };
 use georepl_replicator::pulsar::failover::{Compaction, Subscriptions};
 use georepl_replicator::pulsar::policies::{Policies, Resource};
@@ -16,11 +16,13 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
 use super::Admin;
+use super::namespaces::remote_namespaces;
 use crate::error::{Error, ErrorKind};
 use crate::finding::{Finding, Readiness, Remedy, Standby, Verdict, root};
 use crate::manager::Remote;
 use crate::manager::assess::paused;
 use crate::manager::pulsar::restrict;
+use crate::pattern::Pattern;
 use crate::source::RunOptions;
 use crate::source::pulsar::readiness::{Evidence, Lag, Pursuit, Survey, judge, judge_deleted};
 use crate::source::pulsar::{Anchor, ORIGIN, SwitchAdvice};
@@ -97,10 +99,8 @@ pub async fn standby(
         stream::iter(answers).buffered(CONCURRENT_PARTITIONS).collect().await;
     // The partitions' answers have the cause of an outage, or say that the remote is no standby.
     if verdicts.iter().any(|verdict| verdict.readiness == Readiness::Ready) {
-        let is_selected = |topic: &str| {
-            is_planned(topic) && admin.patterns.iter().any(|pattern| pattern.matches(topic))
-        };
-        verdicts.extend(Box::pin(check.deleted_topics(&listed, &is_selected)).await?);
+        let deleted = check.deleted_topics(&listed, &admin.patterns, is_planned);
+        verdicts.extend(Box::pin(deleted).await?);
     }
     Ok(Standby::of(remote.name(), verdicts))
 }
@@ -137,19 +137,22 @@ impl Check<'_> {
     async fn deleted_topics(
         &self,
         listed: &[Listed],
-        is_selected: &(dyn Fn(&str) -> bool + Sync),
+        patterns: &[Pattern],
+        is_planned: &(dyn Fn(&str) -> bool + Sync),
     ) -> Result<Vec<Verdict>, Error> {
         let Self { source, client, remote, lag_max, .. } = *self;
-        let known = BTreeSet::from_iter(listed.iter().map(|partition| &partition.names[1]));
-        let namespaces = known.iter().map(|there| Resource::Topic((*there).clone()).namespace());
+        if patterns.is_empty() {
+            return Ok(Vec::new());
+        }
+        let is_selected = |topic: &str| {
+            is_planned(topic) && patterns.iter().any(|pattern| pattern.matches(topic))
+        };
+        let known = BTreeSet::from_iter(listed.iter().map(|partition| partition.names[1].clone()));
         let mut verdicts = Vec::new();
-        for namespace in namespaces.collect::<Result<BTreeSet<_>, _>>()? {
-            // A role that may not list the topics cannot compare the grants either, which is reported.
-            let topics = match topics_in(&Policies::of_remote(client), &namespace).await {
-                Err(error) if !error.is_transient() => continue,
-                topics => topics?,
-            };
-            for there in topics.into_values().flatten().filter(|there| !known.contains(there)) {
+        for namespace in remote_namespaces(source, (client, remote), patterns, &known).await? {
+            // A role that may not list a namespace cannot compare its grants either, which is reported.
+            let partitions = visible_partitions(&Policies::of_remote(client), &namespace).await?;
+            for there in partitions.into_iter().filter(|there| !known.contains(there)) {
                 let topic = remote.names.revert(&there);
                 if remote.topic_name(&topic) != there
                     || !is_selected(&topic)

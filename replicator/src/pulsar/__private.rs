@@ -36,7 +36,7 @@ pub use super::index::checkpoint::Checkpoint;
 pub use super::index::copies::CopyIndex;
 pub use super::index::echoes::{EchoIndex, StoredEchoes};
 use super::index::registry::register;
-pub use super::policies::origins::{Origins, topics_in};
+pub use super::policies::origins::{Origins, topics_in, visible_partitions};
 pub use super::policies::sharing::{NAMED_MAX, Questions, hold_shared};
 pub use super::policies::waiting::Waiting;
 use super::policies::{Policies, PolicyFinding, Resource, Rules, Settings};

@@ -9,7 +9,7 @@ use super::table::entries;
 use super::{Origin, Policies, Resource};
 use crate::partition::root;
 use crate::pulsar::PulsarError;
-use crate::pulsar::client::admin::permitted;
+use crate::pulsar::client::admin::{offered, permitted};
 use crate::pulsar::source::listing::is_system_topic;
 
 /// The remote's name follows it.
@@ -107,6 +107,15 @@ impl Origins {
         };
         marked.await.or_else(|error| if error.is_transient() { Err(error) } else { Ok(()) })
     }
+}
+
+/// The used partitions of a namespace, without system topics. Empty if the namespace is missing or another role's.
+pub async fn visible_partitions(
+    policies: &Policies,
+    namespace: &str,
+) -> Result<Vec<String>, PulsarError> {
+    let listed = offered(policies.admin().names(&format!("persistent/{namespace}")).await)?;
+    Ok(listed.into_iter().flatten().filter(|topic| !is_system_topic(topic)).collect())
 }
 
 /// Each topic of a namespace that is no system topic, with its partitions that a client has used. A

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use georepl_replicator::pulsar::policies::{Policies, PolicyFinding, PolicyOutcome, Resource};
+use georepl_replicator::pulsar::policies::{Policies, PolicyFinding, PolicyOutcome};
 
 use super::run::Run;
+use crate::admin::namespaces::remote_namespaces;
 use crate::error::Error;
 use crate::manager::Remote;
 use crate::manager::pulsar::split_applications;
 use crate::manager::selection::review;
-use crate::source::pulsar::namespaces;
 
 fn is_system(topic: &str) -> bool {
     topic.contains("/__")
@@ -40,7 +40,10 @@ pub(super) async fn deleted(run: &Run<'_>, names: &BTreeSet<String>) -> Vec<Stri
         !(copies.contains(there) || is_system(there))
             && (patterns.is_empty() || patterns.iter().any(|it| it.matches(&topic)))
     };
-    for namespace in remote_namespaces(run, &copies).await {
+    let namespaces =
+        remote_namespaces(run.source, (run.client, run.remote), patterns, &copies).await;
+    let namespaces = namespaces.map_err(|error| found.push(unknown("the namespaces", &error)));
+    for namespace in namespaces.into_iter().flatten() {
         let listed = Policies::of_remote(run.client).partitions(&namespace).await;
         let listed = listed.map_err(|it| found.push(unknown(&namespace, &it.into())));
         for there in listed.into_iter().flatten().filter(is_candidate) {
@@ -53,25 +56,6 @@ pub(super) async fn deleted(run: &Run<'_>, names: &BTreeSet<String>) -> Vec<Stri
                 Err(error) => found.push(unknown(&there, &error.into())),
             }
         }
-    }
-    found
-}
-
-/// Those that the patterns may lead to. A role that may not list namespaces has named them.
-async fn remote_namespaces(run: &Run<'_>, copies: &BTreeSet<String>) -> BTreeSet<String> {
-    let (patterns, any_topic) = (&run.admin.patterns, |it| format!("persistent://{it}/topic"));
-    let at_source = namespaces(run.source, patterns).await.unwrap_or_default().into_iter();
-    let topics = at_source.map(|it| run.remote.topic_name(&any_topic(it))).chain(copies.clone());
-    let mut found =
-        BTreeSet::from_iter(topics.filter_map(|it| Resource::Topic(it).namespace().ok()));
-    let is_selected = |namespace: &String| {
-        let topic = run.remote.names.revert(&any_topic(namespace.clone()));
-        patterns.is_empty() || patterns.iter().any(|it| it.widened().matches(&topic))
-    };
-    let tenants = found.iter().filter_map(|it| Some(it.split_once('/')?.0.to_owned()));
-    for tenant in BTreeSet::from_iter(tenants) {
-        let listed = Policies::of_remote(run.client).namespaces(&tenant).await;
-        found.extend(listed.into_iter().flatten().filter(is_selected));
     }
     found
 }

@@ -1,0 +1,43 @@
+//! Where a remote may have the copies of topics that the source has deleted.
+
+use std::collections::BTreeSet;
+
+use georepl_replicator::pulsar::policies::{Policies, Resource};
+use georepl_replicator::pulsar::{PulsarRemote, PulsarSource};
+
+use crate::error::{Error, ErrorKind};
+use crate::manager::Remote;
+use crate::pattern::Pattern;
+use crate::source::pulsar::namespaces;
+
+/// The remote's namespaces that the patterns may lead to. `copies` are its partitions whose originals exist.
+pub(super) async fn remote_namespaces(
+    source: &PulsarSource,
+    (client, remote): (&PulsarRemote, &Remote),
+    patterns: &[Pattern],
+    copies: &BTreeSet<String>,
+) -> Result<BTreeSet<String>, Error> {
+    let any_topic = |namespace| format!("persistent://{namespace}/topic");
+    let at_source = unless_refused(namespaces(source, patterns).await)?.into_iter();
+    let topics = at_source.map(|name| remote.topic_name(&any_topic(name))).chain(copies.clone());
+    let mut found =
+        BTreeSet::from_iter(topics.filter_map(|topic| Resource::Topic(topic).namespace().ok()));
+    let is_selected = |namespace: &String| {
+        let topic = remote.names.revert(&any_topic(namespace.clone()));
+        patterns.is_empty() || patterns.iter().any(|pattern| pattern.widened().matches(&topic))
+    };
+    let tenants = found.iter().filter_map(|name| Some(name.split_once('/')?.0.to_owned()));
+    for tenant in BTreeSet::from_iter(tenants) {
+        let listed = Policies::of_remote(client).namespaces(&tenant).await.map_err(Error::from);
+        found.extend(unless_refused(listed)?.into_iter().filter(is_selected));
+    }
+    Ok(found)
+}
+
+/// A role that may not list namespaces has named them in its patterns.
+fn unless_refused<T: Default>(listed: Result<T, Error>) -> Result<T, Error> {
+    match listed {
+        Err(error) if error.kind() != ErrorKind::Unreachable => Ok(T::default()),
+        listed => listed,
+    }
+}
