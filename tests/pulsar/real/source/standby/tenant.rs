@@ -43,6 +43,8 @@ pub(super) struct Tenant<'a> {
     /// What a lost primary's consumers have processed after its last sync. That cluster does not deliver it again.
     unsynced: BTreeMap<Cursor, BTreeSet<u64>>,
     delayed: BTreeSet<u64>,
+    /// The topics that were deleted in the primary alone.
+    deleted: BTreeSet<String>,
     next_number: u64,
     /// The roles that may use the primary.
     roles: BTreeSet<String>,
@@ -79,6 +81,7 @@ impl<'a> Tenant<'a> {
             unprocessed: BTreeMap::new(),
             unsynced: BTreeMap::new(),
             delayed: BTreeSet::new(),
+            deleted: BTreeSet::new(),
             next_number: 0,
             roles: BTreeSet::new(),
             promised: None,
@@ -160,6 +163,12 @@ impl<'a> Tenant<'a> {
             }
         }
         assert_eq!(count, promised, "the standby was not ready");
+        for topic in std::mem::take(&mut self.deleted) {
+            let backlog =
+                self.route.show(self.home(), &topic, "stats")["subscriptions"]["app"]["msgBacklog"]
+                    .take();
+            assert_eq!(backlog.as_u64().unwrap_or(0), 0, "{topic} has come back");
+        }
         for role in self.roles.clone() {
             self.java(format!("connect {role}@{} {}", self.home(), self.table));
             self.java(format!("detach {role}@{} {}", self.home(), self.table));
@@ -216,13 +225,7 @@ impl<'a> Tenant<'a> {
     fn create_topics(&mut self) {
         let (topic, space) =
             (format!("persistent://{}/orders", self.route.namespace), self.route.space());
-        if self.retains {
-            self.set(
-                0,
-                &space,
-                r#"POST retention {"retentionTimeInMinutes":-1,"retentionSizeInMB":-1}"#,
-            );
-        }
+        self.set_retention(&space);
         self.grant("app".into());
         let count = self.rng.u32(1..3);
         self.java(format!("admin west partitioned {topic} {count}"));
@@ -250,6 +253,34 @@ impl<'a> Tenant<'a> {
         }
     }
 
+    fn set_retention(&mut self, space: &str) {
+        if self.retains {
+            let forever = r#"POST retention {"retentionTimeInMinutes":-1,"retentionSizeInMB":-1}"#;
+            self.set(self.primary, space, forever);
+        }
+    }
+
+    /// A team starts a service, in the namespace of the others or in a new one.
+    fn add_topic(&mut self) {
+        let (home, name) = (self.home(), format!("added{}", self.next_number));
+        let mut namespace = self.route.namespace.clone();
+        if self.rng.bool() {
+            namespace = format!("{}/{name}", self.route.tenant());
+            self.java(format!("admin {home} namespace {namespace} {home}"));
+            self.set_retention(&format!("namespaces/{namespace}"));
+        }
+        let topic = format!("persistent://{namespace}/{name}");
+        self.java(format!("admin {home} subscribe {topic} app"));
+        self.unprocessed.insert((topic.clone(), "app"), BTreeSet::new());
+        self.produce(self.primary, &topic, "--size 20");
+    }
+
+    fn delete_topic(&mut self, topic: String) {
+        self.set(self.primary, &topic.replace("://", "/"), "DELETE ?force=true null");
+        self.unprocessed.retain(|cursor, _| cursor.0 != topic);
+        self.deleted.insert(topic);
+    }
+
     fn work(&mut self) {
         self.use_subscriptions();
         if self.rng.bool() {
@@ -273,7 +304,9 @@ impl<'a> Tenant<'a> {
     fn trouble(&mut self) {
         let (cursor, standby, space) = (self.pick(), 1 - self.primary, self.route.space());
         let (partition, name) = &cursor;
-        match self.rng.u32(..10) {
+        let mut topics = self.unprocessed.keys().map(|cursor| &cursor.0);
+        let added = topics.find(|topic| topic.contains("/added")).cloned();
+        match self.rng.u32(..14) {
             0 => {
                 self.stop_daemon(self.primary);
                 self.use_subscriptions();
@@ -301,6 +334,8 @@ impl<'a> Tenant<'a> {
                 self.java(format!("consume {} {partition} late --count 0", self.home()));
                 self.unprocessed.insert((partition.clone(), "late"), BTreeSet::new());
             }
+            9 | 10 if let Some(topic) = added => self.delete_topic(topic),
+            9..=12 => self.add_topic(),
             _ => {
                 let side = self.rng.usize(..2);
                 self.java(format!("admin {} unload {partition}", NAMES[side]));
