@@ -247,7 +247,7 @@ impl PulsarAttempt<'_> {
         });
         searched.await.map_err(|error| self.source_failed(error))?;
         self.clear_stall(cursor).await;
-        let producer = guard(job, cursor.clone(), job.remote.producer.clone());
+        let producer = following.producer(guard(job, cursor.clone(), job.remote.producer.clone()));
         match run_replicator(job, cursor.clone(), None, producer).await {
             Ok(replicator) => Ok(Running { replicator, following }),
             Err(error) => Err(self.source_failed(CursorError::Unavailable(error.to_string()))),

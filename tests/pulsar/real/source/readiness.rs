@@ -176,6 +176,44 @@ fn topic_that_is_deleted_after_a_failover_stays_deleted() {
 }
 
 #[test]
+fn running_replication_creates_no_topic_again_that_the_new_primary_has_deleted() {
+    let route = Route::new(&SHARED);
+    let [sent, _] = ["sent", "kept"].map(|name| route.with_backlog(name));
+    let [born, unseen] = ["born", "unseen"].map(|name| route.topic(name));
+    route.sync("");
+    route.fail_over("");
+    let (west, east) = (&route.west, &route.east);
+    for topic in [&born, &unseen] {
+        SHARED.java(format!("admin east subscribe {topic} app"));
+        SHARED.java(format!("produce east {topic} --count 2"));
+    }
+    route
+        .shell
+        .run(&format!("replicate --from {east} --to {west} {born} {unseen} --subscriptions"), 0);
+    let delete =
+        |topic: &str| route.set("east", &topic.replace("://", "/"), "DELETE ?force=true null");
+    delete(&unseen);
+    let config = format!(
+        "source = '{west}'\n{HTTP}[remote.east]\nurl = '{east}'\nsubscriptions = '*'\n[[rule]]\nmatch = '{}/*'\nto = 'east'\n",
+        route.namespace
+    );
+    let daemon = Daemon::start(env!("CARGO_BIN_EXE_georepl"), route.shell.0.path(), &config);
+    let switched = r#"standby_partitions{remote="east",readiness="switched"}"#;
+    until(switched, || gauge(&daemon, switched).filter(|count| *count == 3.0));
+    delete(&sent);
+    delete(&born);
+    for topic in [&sent, &born, &unseen] {
+        let is_refused = || {
+            route
+                .readiness(&format!("{topic} --max-lag 2s"), 1)
+                .contains("deleted in east after the failover")
+        };
+        until("the refusal", || is_refused().then_some(()));
+        assert!(route.show("east", topic, "stats").is_null(), "{topic}");
+    }
+}
+
+#[test]
 fn topic_that_is_created_after_a_failover_belongs_to_the_new_primary() {
     let route = Route::with_role(&LTS, Role::TenantAdmin);
     let [named, _] = ["a", "b"].map(|name| route.with_backlog(name));

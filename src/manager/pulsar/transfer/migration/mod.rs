@@ -4,6 +4,7 @@ mod activity;
 mod handover;
 mod mirror;
 mod preconditions;
+mod restart;
 mod sink;
 mod standby;
 
@@ -23,15 +24,15 @@ use georepl_replicator::pulsar::{
 };
 use georepl_replicator::source::LogSource;
 use georepl_replicator::verify::Unsearched;
-use georepl_replicator::{Change, Source};
-use tokio::sync::Notify;
+use georepl_replicator::{Change, RemoteProducer, Source};
 
 use self::activity::{ActivityWatch, Unswitched};
 pub(crate) use self::handover::{Handover, HandoverPlan};
 use self::mirror::Mirror;
 pub(crate) use self::preconditions::Pair;
 use self::preconditions::{Copies, Found};
-use self::sink::{FailoverWatch, SyncSink};
+use self::restart::Restart;
+use self::sink::SyncSink;
 use self::standby::{StandbyWatch, Surveyor};
 use super::parts::anchored::{Following, Metadata, PulsarTransfer, defer_problem, note_new_remote};
 use super::parts::follower::Follower;
@@ -153,13 +154,14 @@ impl PulsarTransfer for Migration<'_> {
             Mirror::new(job, source, Compaction::new(source, topic, client, &job.remote_topic()));
         let unswitched = Unswitched::default();
         let surveyor = Surveyor::new(job, source, client);
-        let failed_over = Arc::new(Notify::new());
+        let restart = Arc::new(Restart::default());
         if !job.remote.carry.subscriptions.is_empty() {
             let mut sink = Box::new(SyncSink {
                 sync: PartitionSync(self.sync()),
                 unswitched: unswitched.clone(),
                 standby: StandbyWatch::new(&surveyor),
-                failovers: FailoverWatch::new(remote, &failed_over),
+                restart: restart.clone(),
+                remote_name: remote,
             });
             sink.sync.follow_replicator(cursor, Notes::of(cursor).await.copies).await;
             let follower = metadata.follower.insert(Follower::new(job, source, cursor, sink));
@@ -183,7 +185,7 @@ impl PulsarTransfer for Migration<'_> {
             metadata,
             mirror,
             surveyor,
-            failed_over,
+            restart,
             activity: ActivityWatch { job, source, client, unswitched },
         }))
     }
@@ -202,17 +204,11 @@ impl Migration<'_> {
     /// Fails if the topic was deleted at the remote after a failover. Copying it again would send processed messages to
     /// the live cluster.
     async fn refuse_retired(&self, cursor: &PulsarCursor) -> Result<(), Error> {
-        let Self { job, source, client } = *self;
-        let (there, progress) = (job.remote_topic(), cursor.progress());
-        // The later steps report a remote that fails.
+        let Self { job, source, .. } = *self;
+        // The later steps report a cluster that fails.
         if job.remote.carry.subscriptions.is_empty()
-            || !has_sent(&progress)
-            || !matches!(client.partitions(root(&there)).await, Ok(None))
+            || !Box::pin(self.is_deleted_at_remote(cursor)).await.unwrap_or(false)
             || !self.records().is_in_failover(|topic| job.remote.selected.contains(topic)).await?
-            || !matches!(
-                client.require_copies(&there, (source, job.topic()), &progress).await,
-                Err(PulsarError::Unfit(_))
-            )
         {
             return Ok(());
         }
@@ -224,6 +220,30 @@ impl Migration<'_> {
             job.remote.name(),
             source.name()
         )))
+    }
+
+    /// Whether the remote has had the topic, and has none or another one now. A broker's deletion of an inactive topic
+    /// does not count once that has had copies.
+    async fn is_deleted_at_remote(&self, cursor: &PulsarCursor) -> Result<bool, PulsarError> {
+        let Self { job, source, client } = *self;
+        let (there, progress) = (job.remote_topic(), cursor.progress());
+        let is_missing = client.partitions(root(&there)).await?.is_none();
+        let Some(known_ms) = known_creation_ms(&progress) else {
+            let (policies, topic) =
+                (Policies::of_source(source), Resource::Topic(root(job.topic()).into()));
+            return Ok(is_missing
+                && !Origins::read(&policies, &topic)
+                    .await?
+                    .originals(job.remote.name())
+                    .is_empty());
+        };
+        if !is_missing && client.usage(&there).await?.0 == known_ms {
+            return Ok(false);
+        }
+        match client.require_copies(&there, (source, job.topic()), &progress).await {
+            Err(PulsarError::Unfit(_)) => Ok(true),
+            checked => checked.map(|()| !has_sent(&progress)),
+        }
     }
 
     /// Moves the anchor to the start if the old primary has returned empty, and returns whether it has.
@@ -338,19 +358,23 @@ struct Running<'a> {
     metadata: Metadata<'a>,
     mirror: Mirror<'a>,
     surveyor: Surveyor<'a>,
-    failed_over: Arc<Notify>,
+    restart: Arc<Restart>,
     activity: ActivityWatch<'a>,
 }
 
 #[async_trait]
 impl Following for Running<'_> {
+    fn producer(&self, producer: Arc<dyn RemoteProducer>) -> Arc<dyn RemoteProducer> {
+        self.restart.producer(producer)
+    }
+
     async fn follow(&mut self, cursor: &PulsarCursor) {
         loop {
             tokio::select! {
                 () = self.metadata.follow(cursor) => return,
                 never = self.activity.follow(cursor) => match never {},
                 never = self.surveyor.follow(cursor) => match never {},
-                () = self.failed_over.notified() => return,
+                () = self.restart.due() => return,
                 () = self.mirror.paused(cursor) => {}
             }
             if let Some(follower) = &mut self.metadata.follower {

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures::{FutureExt, TryFutureExt};
-use georepl_replicator::pulsar::__private::{PartitionSync, failover_from};
+use georepl_replicator::pulsar::__private::PartitionSync;
 use georepl_replicator::pulsar::PulsarCursor;
 use georepl_replicator::pulsar::failover::Positions;
-use tokio::sync::Notify;
 
 use super::super::parts::follower::{Poll, Results, Round, Sink};
 use super::activity::Unswitched;
+use super::restart::Restart;
 use super::standby::StandbyWatch;
 use crate::error::Error;
 use crate::source::pulsar::{Anchor, Notes};
@@ -19,29 +19,8 @@ pub(super) struct SyncSink<'a> {
     pub(super) sync: PartitionSync,
     pub(super) unswitched: Unswitched,
     pub(super) standby: StandbyWatch<'a>,
-    pub(super) failovers: FailoverWatch<'a>,
-}
-
-/// Restarts the replication after a failover from its remote. That cluster may return empty, which has to be found out
-/// before the next entry is sent.
-pub(super) struct FailoverWatch<'a> {
-    remote: &'a str,
-    restart: Arc<Notify>,
-    /// The failover that the previous poll has found. `None` before the first poll.
-    known: Option<Option<u64>>,
-}
-
-impl<'a> FailoverWatch<'a> {
-    pub(super) fn new(remote: &'a str, restart: &Arc<Notify>) -> Self {
-        Self { remote, restart: restart.clone(), known: None }
-    }
-
-    fn on_positions(&mut self, positions: &Positions) {
-        let found = failover_from(positions, self.remote);
-        if self.known.replace(found).is_some_and(|known| known < found) {
-            self.restart.notify_one();
-        }
-    }
+    pub(super) restart: Arc<Restart>,
+    pub(super) remote_name: &'a str,
 }
 
 #[async_trait]
@@ -80,7 +59,7 @@ impl Sink for SyncSink<'_> {
             return;
         }
         if let Ok(positions) = poll.positions {
-            self.failovers.on_positions(positions);
+            self.restart.on_positions(positions, self.remote_name);
         }
         if poll.is_check {
             self.sync.renew();
@@ -93,6 +72,9 @@ impl Sink for SyncSink<'_> {
             }
             Err(error) => Err(error.clone()),
         };
+        if let Ok(comparison) = &comparison {
+            self.restart.set_switched(comparison.is_switched);
+        }
         self.standby.on_poll(cursor, &comparison, poll.read);
     }
 

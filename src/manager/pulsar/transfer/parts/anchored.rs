@@ -1,7 +1,10 @@
 //! The steps of a transfer from a Pulsar source.
 
+use std::sync::Arc;
+
 use async_trait::async_trait;
 use georepl_cursor::Progress;
+use georepl_replicator::RemoteProducer;
 use georepl_replicator::filter::Scope;
 use georepl_replicator::pulsar::__private::note_predecessor;
 use georepl_replicator::pulsar::source::{CursorError, Gap, Omissions};
@@ -54,6 +57,11 @@ pub(crate) trait PulsarTransfer: Send + Sync {
 /// A transfer whose entries flow.
 #[async_trait]
 pub(crate) trait Following: Send + Sync {
+    /// The producer that the replicator gets in place of this one.
+    fn producer(&self, producer: Arc<dyn RemoteProducer>) -> Arc<dyn RemoteProducer> {
+        producer
+    }
+
     /// Runs beside the replicator, until the remote has to be checked again. Cancel-safe.
     async fn follow(&mut self, cursor: &PulsarCursor);
 

@@ -276,8 +276,17 @@ impl<'a> Tenant<'a> {
     }
 
     fn delete_topic(&mut self, topic: String) {
-        self.set(self.primary, &topic.replace("://", "/"), "DELETE ?force=true null");
+        let (resource, standby) = (topic.replace("://", "/"), 1 - self.primary);
+        self.set(self.primary, &resource, "DELETE ?force=true null");
         self.unprocessed.retain(|cursor, _| cursor.0 != topic);
+        // An old primary's daemon asks for the same there.
+        if self.daemons[standby].is_some() {
+            self.await_readiness();
+            assert!(self.route.show(self.home(), &topic, "stats").is_null(), "{topic} is back");
+            if !self.route.show(NAMES[standby], &topic, "stats").is_null() {
+                self.set(standby, &resource, "DELETE ?force=true null");
+            }
+        }
         self.deleted.insert(topic);
     }
 
