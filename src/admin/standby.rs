@@ -10,7 +10,7 @@ use georepl_replicator::pulsar::__private::{
 };
 use georepl_replicator::pulsar::failover::{Compaction, Subscriptions};
 use georepl_replicator::pulsar::policies::{Policies, Resource};
-use georepl_replicator::pulsar::source::AnchorState;
+use georepl_replicator::pulsar::source::{AnchorState, Begin, CursorError};
 use georepl_replicator::pulsar::{PulsarRemote, PulsarSource};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
@@ -233,6 +233,12 @@ impl Partition<'_> {
         let options = RunOptions { topic: Some(self.remote_topic.into()), ..stored };
         let replication = match (&state, &comparison) {
             (None, Err(error)) if error.kind() == ErrorKind::Unreachable => None,
+            (None, _)
+                if let Err(CursorError::Refused(cause)) =
+                    Box::pin(source.admit(self.topic, remote.name(), &Begin::Earliest)).await =>
+            {
+                Some(Finding::new("not-running", format!("no replication can start: {cause}")))
+            }
             _ => self.stoppage(state.as_ref(), &options, comparison.as_ref().ok()),
         };
         let evidence = Evidence {
@@ -317,7 +323,9 @@ impl Partition<'_> {
             )
         };
         let Some(anchor) = state.filter(|state| state.owner.is_some()).map(Anchor::stored) else {
-            return replicate("no replication is running; start the daemon, if it has one");
+            return replicate(
+                "no replication is running; start the daemon, or read its log if it runs",
+            );
         };
         let notes = &anchor.notes;
         let has_problem = notes.stall().is_some()

@@ -80,6 +80,7 @@ impl PulsarAttempt<'_> {
         }
         let has_seen_anchor = !replication.progress().backlog_unknown;
         let open = async {
+            self.transfer.verify_source().await?;
             if !has_seen_anchor {
                 self.transfer.admit().await?;
             }

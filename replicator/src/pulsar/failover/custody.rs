@@ -53,7 +53,7 @@ pub(super) struct LateCopies<'a> {
     /// The place after the last original, and the place after the last copy.
     pub(super) end: End,
     pub(super) copies_end: End,
-    /// All subscriptions of the source.
+    /// The subscriptions that the source has had at the switch, or all of them if that is unknown.
     pub(super) subscriptions: Vec<&'a String>,
     /// A late start or an operator has left entries out.
     pub(super) has_skipped: bool,

@@ -118,12 +118,13 @@ impl<'a> Moves<'a> {
         self.at_source().next().is_some()
     }
 
-    /// As [`Custody::after_late_copies`].
+    /// As [`Custody::after_late_copies`]. The `newcomers` are the subscriptions that the source has got since a failover.
     pub(super) fn with_late_copies(
         &self,
         topic: &str,
         results: &BTreeMap<String, Synced>,
         remote: &Ledgers,
+        newcomers: &[String],
     ) -> Option<Arrival> {
         let Positions { published, start, mark_deletes, unselected, .. } = self.positions;
         let complete = results.iter().filter(|(_, result)| result.missing == 0);
@@ -131,7 +132,11 @@ impl<'a> Moves<'a> {
             topic: (topic, start.created_ms),
             end: End::at(Place::after((*published)?)),
             copies_end: End::at(remote.last().map_or(ORIGIN, Place::after)),
-            subscriptions: mark_deletes.keys().chain(unselected).collect(),
+            subscriptions: mark_deletes
+                .keys()
+                .chain(unselected)
+                .filter(|name| !newcomers.contains(name))
+                .collect(),
             has_skipped: self.positions.skipped.is_some(),
             complete: complete.map(|(name, result)| (name, result.through.is_some())).collect(),
         })

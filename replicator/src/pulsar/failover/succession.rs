@@ -9,6 +9,7 @@ use super::records::Records;
 use super::standby::{TAIL_ENTRIES, newest_copy};
 use super::subscriptions::Positions;
 use crate::message::Facts;
+use crate::pulsar::client::address::topic_parts;
 use crate::pulsar::{PulsarError, PulsarRemote};
 use crate::verify::Provenance;
 
@@ -34,6 +35,26 @@ impl Records {
                 remote.is_unused_since(&self.remote.name, failover_ms).await
             }
             _ => Ok(false),
+        }
+    }
+
+    /// Whether the source has been rebuilt under another name since a failover. Only a superuser may read a cluster's
+    /// name, but a namespace lists the cluster that serves it.
+    pub async fn is_source_renamed(&self) -> Result<bool, PulsarError> {
+        if self.source.cluster.options.trust_name {
+            return Ok(false);
+        }
+        let namespace = topic_parts(&self.source.name)?[..2].join("/");
+        let policies = self.source.admin().get(&format!("namespaces/{namespace}")).await?;
+        let lists =
+            ["replication_clusters", "allowed_clusters"].map(|key| policies[key].as_array());
+        let clusters = Vec::from_iter(lists.into_iter().flatten().flatten());
+        if clusters.is_empty() || clusters.iter().any(|name| name.as_str() == Some(&self.sender)) {
+            return Ok(false);
+        }
+        match self.remote.arrival(&self.sender).await?.as_ref().and_then(failover_ms) {
+            Some(failover_ms) => Ok(self.source.created_ms().await? > failover_ms),
+            None => Ok(false),
         }
     }
 

@@ -4,7 +4,7 @@ use georepl_tests::daemon::{Daemon, HTTP, until};
 
 use super::Route;
 use super::monitoring::gauge;
-use super::roles::{LTS, Role};
+use super::roles::{LTS, Role, with_tokens};
 use crate::real::{Clusters, SHARED};
 
 impl Route<'_> {
@@ -243,6 +243,68 @@ fn topic_that_is_created_after_a_failover_belongs_to_the_new_primary() {
     for topic in &born {
         assert!(route.readiness(topic, 0).contains("\nSWITCHED"));
     }
+}
+
+#[test]
+fn subscription_from_after_a_failover_is_caught_up_although_it_reaches_the_old_primary_first() {
+    let route = Route::new(&SHARED);
+    let topic = route.with_backlog("t");
+    route.sync("");
+    route.fail_over("");
+    let failed_over = std::time::Instant::now();
+    SHARED.java(format!("admin east subscribe {topic} new"));
+    SHARED.java(format!("admin east clear {topic} new"));
+    SHARED.java(format!("produce east {topic} --from 3 --count 2"));
+    // The failover's time has a resolution of one second.
+    until("a later time", || (failed_over.elapsed().as_secs() >= 2).then_some(()));
+    let back =
+        format!("replicate --from {} --to {} {topic} --subscriptions", route.east, route.west);
+    route.shell.run(&back, 0);
+    route.sync("");
+    route.shell.run(&back, 0);
+    assert_eq!(route.deliveries("west", &topic, "new"), [3, 4]);
+}
+
+#[test]
+fn status_names_the_quota_that_keeps_a_replication_from_starting() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    route.admin(format!("subscribe {topic} app"));
+    SHARED.java(format!("produce west {topic} --count 20 --size 1000"));
+    route.consume(&topic, "app --count 20");
+    route.set(
+        "west",
+        &route.space(),
+        r#"POST backlogQuota {"limitSize":10000,"policy":"producer_exception"}"#,
+    );
+    let said = route.readiness(&topic, 1);
+    assert!(said.contains("accept-quota=true"), "{said}");
+}
+
+#[test]
+#[ignore = "slow: .ci/full servers"]
+fn daemon_refuses_a_source_that_was_rebuilt_under_another_name() {
+    let clusters = with_tokens("4.2.4", "4.2.4", "");
+    let route = Route::with_role(&clusters, Role::TenantAdmin);
+    let topic = route.with_backlog("t");
+    route.sync(" --policies");
+    route.fail_over("");
+    clusters.servers.run(&["kill", "west"]);
+    for data in ["bookie", "zookeeper"] {
+        std::fs::remove_dir_all(clusters.servers.path(&format!("cluster/west/{data}"))).unwrap();
+    }
+    clusters.servers.run(&["start", "west", "clusterName=north"]);
+    route.set("west", "clusters/north", r#"PUT  {"serviceUrl":"http://127.0.0.1:1"}"#);
+    let tenant = format!("tenants/{}", route.tenant());
+    route.set("west", &tenant, r#"PUT  {"allowedClusters":["north"],"adminRoles":["mover"]}"#);
+    let north = route.west.replace("#west", "#north");
+    let replicate = |from: &str, to: &str, status| {
+        let line = format!("replicate --from {from} --to {to} {topic} --policies --subscriptions");
+        route.shell.run(&line, status).concat()
+    };
+    replicate(&route.east, &north, 0);
+    assert!(replicate(&route.west, &route.east, 1).contains("is not named west any more"));
+    replicate(&north, &route.east, 0);
 }
 
 #[test]

@@ -36,6 +36,7 @@ pub(super) struct StoredTopic {
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct StoredCursor {
+    creation_date: Option<String>,
     modification_date: Option<String>,
 }
 
@@ -162,6 +163,20 @@ impl Admin<'_> {
         let path = topic_resource(topic, "internal-info")?;
         let stored: StoredTopic = self.read(&path).await?;
         Ok(stored.cursors.keys().map(|name| cursor_name(name)).collect())
+    }
+
+    /// The cursors that are known to have been created after a time.
+    pub(crate) async fn cursors_created_after(
+        self,
+        topic: &str,
+        unix_ms: u64,
+    ) -> Result<Vec<String>, AdminError> {
+        let stored: StoredTopic = self.read(&topic_resource(topic, "internal-info")?).await?;
+        let is_later = |cursor: &StoredCursor| {
+            cursor.creation_date.as_deref().and_then(parse_date) > Some(unix_ms)
+        };
+        let later = stored.cursors.iter().filter(|(_, cursor)| is_later(cursor));
+        Ok(later.map(|(name, _)| cursor_name(name)).collect())
     }
 
     /// Whether a cursor is known to be as it was before a time. Its first change after a load opens a ledger, and

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use super::super::audit::{self, Audit, Sides};
 use super::super::clients::Clients;
-use super::super::custody::Custody;
+use super::super::custody::{Custody, Subject};
 use super::super::indexes::Indexes;
 use super::super::limits;
 use super::super::machine::{Acks, Side};
@@ -26,7 +26,7 @@ use super::purpose::Purpose;
 use super::round::{Facts, RemoteTopic, RemoteUsage, Round, Step};
 use super::state::Overflow;
 use crate::pulsar::PulsarError;
-use crate::pulsar::client::admin::{InternalStats, Reading, Readings};
+use crate::pulsar::client::admin::{InternalStats, Reading, Readings, permitted};
 use crate::pulsar::client::ledgers::ORIGIN;
 use crate::pulsar::index::checkpoint::Checkpoint;
 use crate::pulsar::wire::ServerError;
@@ -209,8 +209,20 @@ impl Driver<'_, '_> {
         if moves.is_any_at_source() {
             let stats = source.stats().await?;
             moved = moves.results(&stats, self.facts.results, view);
+            // A replication in the other direction may have been first, and has then brought the remote's new subscriptions.
+            let mut newcomers = Vec::new();
+            if let Some(failover) =
+                moves.custody.moved(Subject::Producers).and_then(|moved| moved.remote)
+                && moves.custody.awaits_handover()
+                && self.facts.positions.published.is_some()
+            {
+                let created =
+                    source.admin().cursors_created_after(&source.name, failover.time_ms());
+                newcomers = permitted(created.await)?.unwrap_or_default();
+            }
             // Pulsar has no conditional write, so this stays out of the way of an undo beside running producers.
-            if let Some(record) = moves.with_late_copies(&source.name, &moved, &view.ledgers)
+            if let Some(record) =
+                moves.with_late_copies(&source.name, &moved, &view.ledgers, &newcomers)
                 && !self.purpose.is_read_only
                 && Clients::of(&stats, 0).producers.is_empty()
             {

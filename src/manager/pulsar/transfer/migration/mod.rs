@@ -61,6 +61,20 @@ pub(super) struct Migration<'a> {
 
 #[async_trait]
 impl PulsarTransfer for Migration<'_> {
+    async fn verify_source(&self) -> Result<(), Error> {
+        // The anchor reports a source that fails, and the later steps a remote.
+        if self.job.remote.carry.subscriptions.is_empty()
+            || !Box::pin(self.records().is_source_renamed()).await.unwrap_or(false)
+        {
+            return Ok(());
+        }
+        Err(Error::refusal(format!(
+            "the source was rebuilt after the failover, and is not named {} any more; stop this replication, and \
+             start one whose source's address ends with the new name",
+            self.source.name()
+        )))
+    }
+
     async fn admit(&self) -> Result<(), Error> {
         let (name, remote) = (self.source.name(), self.job.remote.name());
         if self.job.options.start == Start::Replicator

@@ -22,6 +22,11 @@ use crate::source::pulsar::{Anchor, Notes};
 /// The supervisor calls the methods in this order, and again after a failure.
 #[async_trait]
 pub(crate) trait PulsarTransfer: Send + Sync {
+    /// Fails if another cluster has taken the source's place.
+    async fn verify_source(&self) -> Result<(), Error> {
+        Ok(())
+    }
+
     /// Fails if the topic has no anchor, and the remote shows that it must not get one.
     async fn admit(&self) -> Result<(), Error> {
         Ok(())
