@@ -58,7 +58,7 @@ impl Records {
         positions: &Positions,
         is_selected: impl Fn(&str) -> bool,
     ) -> Result<(), PulsarError> {
-        let Some(failover) = self.find_failover(is_selected).await? else { return Ok(()) };
+        let Some(failover) = self.find_failover(false, is_selected).await? else { return Ok(()) };
         if self.remote.arrival(&self.sender).await?.is_some() {
             return Ok(());
         }
@@ -77,41 +77,60 @@ impl Records {
         Ok(())
     }
 
-    /// Whether the topic belongs to a failover, although the remote may lack the topic.
+    /// Whether the topic belongs to a failover, although the remote may lack the topic. It `is_copy` if the source has got
+    /// it from the remote.
     pub async fn is_in_failover(
         &self,
+        is_copy: bool,
         is_selected: impl Fn(&str) -> bool,
     ) -> Result<bool, PulsarError> {
-        Ok(self.find_failover(is_selected).await?.is_some())
+        // A namespace loses its last record with its last topic.
+        let asks_tenant = is_copy || self.sibling(&namespace_of(&self.remote)?).await?.is_some();
+        Ok(self.find_failover(asks_tenant, is_selected).await?.is_some())
     }
 
-    /// The failover of the topic's namespace. A topic that the remote replicates back may be in a namespace that was
-    /// created there since, so the tenant's other namespaces count for it too.
+    /// The failover of the topic's namespace. If that has no record, the tenant's other namespaces can count. They do for a
+    /// topic that the remote replicates back, because its namespace may have been created there since.
     async fn find_failover(
         &self,
+        asks_tenant: bool,
         is_selected: impl Fn(&str) -> bool,
     ) -> Result<Option<Move>, PulsarError> {
+        let failover_of = |custody: Custody| {
+            custody.moved(Subject::Producers).filter(|moved| moved.is_failover())
+        };
         let own = namespace_of(&self.remote)?;
-        let mut siblings = Vec::from_iter(self.sibling(&own).await?);
-        if siblings.is_empty() && self.is_replicated_back().await? {
-            let tenant = format!("namespaces/{}", topic_parts(&self.remote.name)?[0]);
-            for other in offered(self.remote.admin().names(&tenant).await)?.unwrap_or_default() {
-                siblings.extend(self.sibling(&other).await?);
-            }
+        match self.custody_of(&own, &is_selected).await? {
+            Some(custody) if custody.forth.is_some() => return Ok(failover_of(custody)),
+            _ if !asks_tenant && !self.is_replicated_back().await? => return Ok(None),
+            _ => {}
         }
-        for sibling in siblings {
-            // Another team may map its own namespace of the same cluster there.
-            if namespace_of(&self.source)? != namespace_of(&sibling.source)?
-                && !is_selected(&sibling.source.name)
+        let tenant = format!("namespaces/{}", topic_parts(&self.remote.name)?[0]);
+        let namespaces = offered(self.remote.admin().names(&tenant).await)?.unwrap_or_default();
+        for other in namespaces.iter().filter(|other| **other != own) {
+            if let Some(failover) =
+                self.custody_of(other, &is_selected).await?.and_then(failover_of)
             {
-                continue;
-            }
-            let moved = sibling.read_or_substitute().await?.moved(Subject::Producers);
-            if moved.is_some_and(Move::is_failover) {
-                return Ok(moved);
+                return Ok(Some(failover));
             }
         }
         Ok(None)
+    }
+
+    /// `None` if the remote's namespace names no failover of this replication's topics.
+    async fn custody_of(
+        &self,
+        namespace: &str,
+        is_selected: &impl Fn(&str) -> bool,
+    ) -> Result<Option<Custody>, PulsarError> {
+        let Some(sibling) = self.sibling(namespace).await? else { return Ok(None) };
+        // Another team may map its own namespace of the same cluster there.
+        if namespace_of(&self.source)? != namespace_of(&sibling.source)?
+            && !is_selected(&sibling.source.name)
+        {
+            return Ok(None);
+        }
+        sibling.read_or_substitute().await.map(Some)
     }
 
     async fn is_replicated_back(&self) -> Result<bool, PulsarError> {

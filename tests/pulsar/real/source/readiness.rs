@@ -243,6 +243,9 @@ fn topic_that_is_created_after_a_failover_belongs_to_the_new_primary() {
     for topic in &born {
         assert!(route.readiness(topic, 0).contains("\nSWITCHED"));
     }
+    route.set("east", &born[0].replace("://", "/"), "DELETE ?force=true null");
+    let line = format!("replicate --from {west} --to {east} {selection} --subscriptions");
+    assert!(route.shell.run(&line, 1).concat().contains("deleted in east after the failover"));
 }
 
 #[test]

@@ -222,8 +222,11 @@ impl Migration<'_> {
         // The later steps report a cluster that fails.
         if job.remote.carry.subscriptions.is_empty()
             || !Box::pin(self.is_deleted_at_remote(cursor)).await.unwrap_or(false)
-            || !self.records().is_in_failover(|topic| job.remote.selected.contains(topic)).await?
         {
+            return Ok(());
+        }
+        let is_selected = |topic: &str| job.remote.selected.contains(topic);
+        if !self.records().is_in_failover(self.is_copy().await?, is_selected).await? {
             return Ok(());
         }
         // A stored loss would advise a seek. A session finds the loss again, if the failover is called off.
@@ -243,13 +246,7 @@ impl Migration<'_> {
         let (there, progress) = (job.remote_topic(), cursor.progress());
         let is_missing = client.partitions(root(&there)).await?.is_none();
         let Some(known_ms) = known_creation_ms(&progress) else {
-            let (policies, topic) =
-                (Policies::of_source(source), Resource::Topic(root(job.topic()).into()));
-            return Ok(is_missing
-                && !Origins::read(&policies, &topic)
-                    .await?
-                    .originals(job.remote.name())
-                    .is_empty());
+            return Ok(is_missing && self.is_copy().await?);
         };
         if !is_missing && client.usage(&there).await?.0 == known_ms {
             return Ok(false);
@@ -257,6 +254,17 @@ impl Migration<'_> {
         match client.require_copies(&there, (source, job.topic()), &progress).await {
             Err(PulsarError::Unfit(_)) => Ok(true),
             checked => checked.map(|()| !has_sent(&progress)),
+        }
+    }
+
+    /// Whether a replication from the remote has written to the source's topic.
+    async fn is_copy(&self) -> Result<bool, PulsarError> {
+        let topic = Resource::Topic(root(self.job.topic()).into());
+        match Origins::read(&Policies::of_source(self.source), &topic).await {
+            Ok(origins) => Ok(!origins.originals(self.job.remote.name()).is_empty()),
+            Err(error) if error.is_transient() => Err(error),
+            // A role that may not read the mark could not have written it.
+            Err(_) => Ok(false),
         }
     }
 

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// A broker closes a topic's producers first, and still shows the topic while it deletes the ledgers.
-const DELETION_TIME: Duration = Duration::from_secs(3);
+const DELETION_TIME: Duration = Duration::from_secs(10);
 
 /// One for each start of a replication.
 #[derive(Default)]
@@ -68,8 +68,12 @@ impl RemoteProducer for Producer {
     ) -> Result<OpenedSession, OpenError> {
         let Self { inner, restart, has_opened } = self;
         if has_opened.load(Ordering::Relaxed) && restart.is_switched.load(Ordering::Relaxed) {
-            tokio::time::sleep(DELETION_TIME).await;
-            restart.due.notify_one();
+            // In a task, because the replicator may give this handshake up sooner.
+            let restart = restart.clone();
+            tokio::spawn(async move {
+                tokio::time::sleep(DELETION_TIME).await;
+                restart.due.notify_one();
+            });
             return std::future::pending().await;
         }
         let opened = inner.open(opening, events).await?;

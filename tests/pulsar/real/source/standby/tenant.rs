@@ -277,10 +277,15 @@ impl<'a> Tenant<'a> {
 
     fn delete_topic(&mut self, topic: String) {
         let (resource, standby) = (topic.replace("://", "/"), 1 - self.primary);
+        // The runbook stops an old primary's daemon for this, as it would any other producer.
+        let has_old_daemon = self.daemons[standby].is_some();
+        if has_old_daemon {
+            self.stop_daemon(standby);
+        }
         self.set(self.primary, &resource, "DELETE ?force=true null");
         self.unprocessed.retain(|cursor, _| cursor.0 != topic);
-        // An old primary's daemon asks for the same there.
-        if self.daemons[standby].is_some() {
+        if has_old_daemon {
+            self.start_daemon(standby);
             self.await_readiness();
             assert!(self.route.show(self.home(), &topic, "stats").is_null(), "{topic} is back");
             if !self.route.show(NAMES[standby], &topic, "stats").is_null() {
