@@ -53,7 +53,7 @@ pub(super) struct LateCopies<'a> {
     /// The place after the last original, and the place after the last copy.
     pub(super) end: End,
     pub(super) copies_end: End,
-    /// The subscriptions that the source has had at the switch, or all of them if that is unknown.
+    /// The source's subscriptions, except those that are known to be from after a failover.
     pub(super) subscriptions: Vec<&'a String>,
     /// A late start or an operator has left entries out.
     pub(super) has_skipped: bool,

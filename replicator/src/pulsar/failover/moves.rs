@@ -128,15 +128,15 @@ impl<'a> Moves<'a> {
     ) -> Option<Arrival> {
         let Positions { published, start, mark_deletes, unselected, .. } = self.positions;
         let complete = results.iter().filter(|(_, result)| result.missing == 0);
+        // A rebuilt source gets all its subscriptions anew, also those that the failover has moved.
+        let was_there = |name: &&String| {
+            !newcomers.contains(name) || self.custody.listed().any(|(listed, _)| listed == *name)
+        };
         self.custody.after_late_copies(&LateCopies {
             topic: (topic, start.created_ms),
             end: End::at(Place::after((*published)?)),
             copies_end: End::at(remote.last().map_or(ORIGIN, Place::after)),
-            subscriptions: mark_deletes
-                .keys()
-                .chain(unselected)
-                .filter(|name| !newcomers.contains(name))
-                .collect(),
+            subscriptions: mark_deletes.keys().chain(unselected).filter(was_there).collect(),
             has_skipped: self.positions.skipped.is_some(),
             complete: complete.map(|(name, result)| (name, result.through.is_some())).collect(),
         })
