@@ -13,7 +13,8 @@ use crate::source::pulsar::namespaces;
 /// The remote's namespaces that the patterns may lead to. `copies` are its partitions whose originals exist.
 pub(super) async fn remote_namespaces(
     source: &PulsarSource,
-    (client, remote): (&PulsarRemote, &Remote),
+    client: &PulsarRemote,
+    remote: &Remote,
     patterns: &[Pattern],
     copies: &BTreeSet<String>,
 ) -> Result<BTreeSet<String>, Error> {

@@ -149,7 +149,7 @@ impl Check<'_> {
         };
         let known = BTreeSet::from_iter(listed.iter().map(|partition| partition.names[1].clone()));
         let mut verdicts = Vec::new();
-        for namespace in remote_namespaces(source, (client, remote), patterns, &known).await? {
+        for namespace in remote_namespaces(source, client, remote, patterns, &known).await? {
             // A role that may not list a namespace cannot compare its grants either, which is reported.
             let partitions = visible_partitions(&Policies::of_remote(client), &namespace).await?;
             for there in partitions.into_iter().filter(|there| !known.contains(there)) {

@@ -77,8 +77,8 @@ impl Records {
         Ok(())
     }
 
-    /// Whether the topic belongs to a failover, although the remote may lack the topic. It `is_copy` if the source has got
-    /// it from the remote.
+    /// Whether the topic belongs to a failover, although the remote may lack the topic. `is_copy` says that the source has
+    /// got the topic from the remote.
     pub async fn is_in_failover(
         &self,
         is_copy: bool,

@@ -128,7 +128,7 @@ impl<'a> Moves<'a> {
     ) -> Option<Arrival> {
         let Positions { published, start, mark_deletes, unselected, .. } = self.positions;
         let complete = results.iter().filter(|(_, result)| result.missing == 0);
-        // A rebuilt source gets all its subscriptions anew, also those that the failover has moved.
+        // In a rebuilt source, even the subscriptions that the failover has moved are created after the failover.
         let was_there = |name: &&String| {
             !newcomers.contains(name) || self.custody.listed().any(|(listed, _)| listed == *name)
         };

@@ -40,8 +40,7 @@ pub(super) async fn deleted(run: &Run<'_>, names: &BTreeSet<String>) -> Vec<Stri
         !(copies.contains(there) || is_system(there))
             && (patterns.is_empty() || patterns.iter().any(|it| it.matches(&topic)))
     };
-    let namespaces =
-        remote_namespaces(run.source, (run.client, run.remote), patterns, &copies).await;
+    let namespaces = remote_namespaces(run.source, run.client, run.remote, patterns, &copies).await;
     let namespaces = namespaces.map_err(|error| found.push(unknown("the namespaces", &error)));
     for namespace in namespaces.into_iter().flatten() {
         let listed = Policies::of_remote(run.client).partitions(&namespace).await;

@@ -162,9 +162,9 @@ impl State {
 
     /// The time of the failover from the remote, if the acknowledgements that its cursor had by then are finished work.
     ///
-    /// They are not if the subscription was reset. A broker stores a reset together with the individual acknowledgements
-    /// from before it, until the next acknowledgement. A crash brings those back, although the source is replaying their
-    /// messages. So they count only with a sign of a later acknowledgement.
+    /// A reset cancels that work. A broker stores a reset together with the earlier individual acknowledgements, until the
+    /// next acknowledgement. A crash restores the earlier ones, although the source is replaying their messages. Individual
+    /// acknowledgements therefore count only with a sign of a later acknowledgement.
     pub(super) fn finished_work_ms(
         &self,
         name: &str,
