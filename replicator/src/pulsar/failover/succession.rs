@@ -9,7 +9,7 @@ use super::records::Records;
 use super::standby::{TAIL_ENTRIES, newest_copy};
 use super::subscriptions::Positions;
 use crate::message::Facts;
-use crate::pulsar::client::address::topic_parts;
+use crate::pulsar::client::admin::{listed_clusters, namespace_path};
 use crate::pulsar::{PulsarError, PulsarRemote};
 use crate::verify::Provenance;
 
@@ -44,12 +44,9 @@ impl Records {
         if self.source.cluster.options.trust_name {
             return Ok(false);
         }
-        let namespace = topic_parts(&self.source.name)?[..2].join("/");
-        let policies = self.source.admin().get(&format!("namespaces/{namespace}")).await?;
-        let lists =
-            ["replication_clusters", "allowed_clusters"].map(|key| policies[key].as_array());
-        let clusters = Vec::from_iter(lists.into_iter().flatten().flatten());
-        if clusters.is_empty() || clusters.iter().any(|name| name.as_str() == Some(&self.sender)) {
+        let policies = self.source.admin().get(&namespace_path(&self.source.name)).await?;
+        let clusters = listed_clusters(&policies);
+        if clusters.is_empty() || clusters.contains(&&*self.sender) {
             return Ok(false);
         }
         match self.remote.arrival(&self.sender).await?.as_ref().and_then(failover_ms) {

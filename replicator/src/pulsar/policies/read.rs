@@ -17,7 +17,7 @@ use super::{CUT_OVER, OWN, Policies, Resource, Settings};
 use crate::partition::{partition_of, root};
 use crate::pulsar::PulsarError;
 use crate::pulsar::client::admin::{
-    COMPACTION_CURSOR, QUOTAS, Reply, escaped, found, permitted, rules_out_policy,
+    COMPACTION_CURSOR, QUOTAS, Reply, escaped, found, listed_clusters, permitted, rules_out_policy,
 };
 use crate::pulsar::source::RECORD_PROPERTY;
 
@@ -161,9 +161,7 @@ impl Policies {
                 Some(own) => state.settings.insert(rate, own),
             };
         }
-        let lists = ["replication_clusters", "allowed_clusters"].map(|it| document[it].as_array());
-        let clusters = lists.into_iter().flatten().flatten().filter_map(Value::as_str);
-        state.clusters = clusters.map(Into::into).collect();
+        state.clusters = listed_clusters(&document).into_iter().map(Into::into).collect();
         let admin = self.admin();
         state.defaults = table::default_quotas(&admin.default_policy(QUOTAS).await?);
         let auto_update = admin.default_policy(AUTO_UPDATE).await?.as_bool().unwrap_or(true);

@@ -18,7 +18,7 @@ use super::holes::UNSEEN_FILTERS;
 use crate::message::{Frame, unix_time_ms};
 use crate::partition::root;
 use crate::pulsar::client::admin::{
-    InternalStats, Quota, TopicStats, namespace_path, offered, topic_resource,
+    InternalStats, Quota, TopicStats, listed_clusters, namespace_path, offered, topic_resource,
 };
 use crate::pulsar::client::error::one_line;
 use crate::pulsar::client::ledgers::ORIGIN;
@@ -187,9 +187,7 @@ impl PulsarSource {
         let namespace = admin.request(Method::GET, &namespace_path(topic), &Value::Null).await?;
         let redirects_everything = namespace.redirected_to.is_some();
         let policies = offered(namespace.ok())?.unwrap_or_default();
-        let lists = ["replication_clusters", "allowed_clusters"].map(|it| policies[it].as_array());
-        let clusters =
-            Vec::from_iter(lists.into_iter().flatten().flatten().filter_map(Value::as_str));
+        let clusters = listed_clusters(&policies);
         if let Some(own) = admin.broker_settings().await?.text("clusterName")
             && let Some(other) = clusters.first()
         {

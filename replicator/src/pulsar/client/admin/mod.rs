@@ -35,7 +35,7 @@ pub(crate) use self::internal_stats::{
     COMPACTION_CURSOR, ClosedLedger, CursorStats, InternalStats,
 };
 pub(crate) use self::paths::{escaped, namespace_path, topic_path, topic_resource};
-pub(crate) use self::policies::{EffectivePolicies, Policy, rules_out_policy};
+pub(crate) use self::policies::{EffectivePolicies, Policy, listed_clusters, rules_out_policy};
 pub(crate) use self::policy_values::{
     DispatchRate, Inactivity, QUOTAS, Quota, Quotas, Retention, Throughput,
 };

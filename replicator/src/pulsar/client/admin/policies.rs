@@ -17,6 +17,12 @@ use crate::partition::root;
 use crate::pulsar::client::error::one_line;
 use crate::pulsar::client::recent::Recent;
 
+/// The clusters that a namespace's policies name as its replication clusters or allowed clusters.
+pub(crate) fn listed_clusters(policies: &Value) -> Vec<&str> {
+    let lists = ["replication_clusters", "allowed_clusters"].map(|key| policies[key].as_array());
+    lists.into_iter().flatten().flatten().filter_map(Value::as_str).collect()
+}
+
 /// What is known of one policy. A failed request is an error, and none of these.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Policy<T> {
