@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use georepl_replicator::pulsar::__private::visible_namespaces;
 use georepl_replicator::pulsar::policies::{Policies, Resource};
 use georepl_replicator::pulsar::{PulsarRemote, PulsarSource};
 
-use crate::error::{Error, ErrorKind};
+use crate::error::Error;
 use crate::manager::Remote;
 use crate::pattern::Pattern;
 use crate::source::pulsar::namespaces;
@@ -19,8 +20,13 @@ pub(super) async fn remote_namespaces(
     copies: &BTreeSet<String>,
 ) -> Result<BTreeSet<String>, Error> {
     let any_topic = |namespace| format!("persistent://{namespace}/topic");
-    let at_source = unless_refused(namespaces(source, patterns).await)?.into_iter();
-    let topics = at_source.map(|name| remote.topic_name(&any_topic(name))).chain(copies.clone());
+    // A role that may not list namespaces has named them in its patterns.
+    let at_source = match namespaces(source, patterns).await {
+        Err(refusal) if refusal.is_permanent() => BTreeSet::new(),
+        listed => listed?,
+    };
+    let topics =
+        at_source.into_iter().map(|name| remote.topic_name(&any_topic(name))).chain(copies.clone());
     let mut found =
         BTreeSet::from_iter(topics.filter_map(|topic| Resource::Topic(topic).namespace().ok()));
     let is_selected = |namespace: &String| {
@@ -29,16 +35,8 @@ pub(super) async fn remote_namespaces(
     };
     let tenants = found.iter().filter_map(|name| Some(name.split_once('/')?.0.to_owned()));
     for tenant in BTreeSet::from_iter(tenants) {
-        let listed = Policies::of_remote(client).namespaces(&tenant).await.map_err(Error::from);
-        found.extend(unless_refused(listed)?.into_iter().filter(is_selected));
+        let listed = visible_namespaces(&Policies::of_remote(client), &tenant).await?;
+        found.extend(listed.into_iter().filter(is_selected));
     }
     Ok(found)
-}
-
-/// A role that may not list namespaces has named them in its patterns.
-fn unless_refused<T: Default>(listed: Result<T, Error>) -> Result<T, Error> {
-    match listed {
-        Err(error) if error.kind() != ErrorKind::Unreachable => Ok(T::default()),
-        listed => listed,
-    }
 }

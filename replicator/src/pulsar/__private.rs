@@ -171,6 +171,14 @@ pub fn entry_bytes(settlement: &Settlement) -> Option<u64> {
     settlement.workload.entry_bytes()
 }
 
+/// As [`Policies::namespaces`], but empty if the role may not list them.
+pub async fn visible_namespaces(
+    policies: &Policies,
+    tenant: &str,
+) -> Result<Vec<String>, PulsarError> {
+    policies.visible_namespaces(tenant).await
+}
+
 /// As [`Policies::apply`], but the answers to the `questions` can prevent a change.
 pub async fn apply_unless(
     policies: &Policies,

@@ -27,7 +27,7 @@ pub use self::hazards::{EXPIRY, Exposure};
 pub use self::provenance::Live;
 pub use self::table::{COMPACTED, HISTORY, SCHEMA_STRATEGY, TERMINATED};
 use super::client::address::topic_parts;
-use super::client::admin::{Admin, Reading, found, topic_path};
+use super::client::admin::{Admin, Reading, found, permitted, topic_path};
 use super::client::cluster::Cluster;
 pub use super::client::recent::Recent;
 use super::{PulsarError, PulsarRemote, PulsarSource};
@@ -347,6 +347,15 @@ impl Policies {
     /// [`PulsarError`].
     pub async fn namespaces(&self, tenant: &str) -> Result<Vec<String>, PulsarError> {
         self.list(&format!("namespaces/{tenant}")).await
+    }
+
+    /// As [`namespaces`](Self::namespaces), but empty if the role may not list them.
+    pub(super) async fn visible_namespaces(
+        &self,
+        tenant: &str,
+    ) -> Result<Vec<String>, PulsarError> {
+        let listed = found(self.admin().names(&format!("namespaces/{tenant}")).await);
+        Ok(permitted(listed)?.flatten().unwrap_or_default())
     }
 
     async fn list(&self, path: &str) -> Result<Vec<String>, PulsarError> {
