@@ -209,10 +209,14 @@ impl Driver<'_, '_> {
         if moves.is_any_at_source() {
             let stats = source.stats().await?;
             moved = moves.results(&stats, self.facts.results, view);
+            // Pulsar has no conditional write, so the sync stays out of the way of an undo beside running producers.
+            let may_write =
+                !self.purpose.is_read_only && Clients::of(&stats, 0).producers.is_empty();
             // A replication in the other direction may have been first, and has then brought the remote's new subscriptions.
             let mut newcomers = Vec::new();
             if let Some(failover) =
                 moves.custody.moved(Subject::Producers).and_then(|moved| moved.remote)
+                && may_write
                 && moves.custody.awaits_handover()
                 && self.facts.positions.published.is_some()
             {
@@ -220,11 +224,9 @@ impl Driver<'_, '_> {
                     source.admin().cursors_created_after(&source.name, failover.time_ms());
                 newcomers = permitted(created.await)?.unwrap_or_default();
             }
-            // Pulsar has no conditional write, so this stays out of the way of an undo beside running producers.
-            if let Some(record) =
-                moves.with_late_copies(&source.name, &moved, &view.ledgers, &newcomers)
-                && !self.purpose.is_read_only
-                && Clients::of(&stats, 0).producers.is_empty()
+            if may_write
+                && let Some(record) =
+                    moves.with_late_copies(&source.name, &moved, &view.ledgers, &newcomers)
             {
                 match records.replace(view.arrival.as_ref(), &record).await {
                     // The move back then reports that they may repeat.
