@@ -53,7 +53,9 @@ pub(super) fn from_pulsar<'a>(
     source: &'a std::sync::Arc<georepl_replicator::pulsar::PulsarSource>,
 ) -> Box<dyn PulsarTransfer + 'a> {
     match job.remote.destination() {
-        Some(Destination::Pulsar(client)) => Box::new(migration::Migration { job, source, client }),
+        Some(Destination::Pulsar(client)) => {
+            Box::new(migration::Migration { job, source, client, has_checked_name: false.into() })
+        }
         Some(Destination::Store(store)) => Box::new(backup::Backup::new(job, source, &**store)),
         None => Box::new(backup::Export { job, source }),
     }

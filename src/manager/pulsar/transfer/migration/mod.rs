@@ -10,6 +10,7 @@ mod standby;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_trait::async_trait;
 use georepl_cursor::{Place, StartAt};
@@ -57,22 +58,19 @@ pub(super) struct Migration<'a> {
     pub(super) job: &'a Job,
     pub(super) source: &'a PulsarSource,
     pub(super) client: &'a PulsarRemote,
+    /// Whether the latest check has confirmed the source's name.
+    pub(super) has_checked_name: AtomicBool,
 }
 
 #[async_trait]
 impl PulsarTransfer for Migration<'_> {
     async fn verify_source(&self) -> Result<(), Error> {
-        // The anchor reports a source that fails, and the later steps a remote.
-        if self.job.remote.carry.subscriptions.is_empty()
-            || !Box::pin(self.records().is_source_renamed()).await.unwrap_or(false)
-        {
-            return Ok(());
+        self.has_checked_name.store(false, Ordering::Relaxed);
+        match Box::pin(self.refuse_renamed()).await {
+            // The anchor has to retain the messages during the remote's outage. `prepare_remote` repeats the check.
+            Err(error) if error.kind() == ErrorKind::Unreachable => Ok(()),
+            checked => checked,
         }
-        Err(Error::refusal(format!(
-            "the source was rebuilt after the failover, and is not named {} any more; stop this replication, and \
-             start one whose source's address ends with the new name",
-            self.source.name()
-        )))
     }
 
     async fn admit(&self) -> Result<(), Error> {
@@ -95,6 +93,7 @@ impl PulsarTransfer for Migration<'_> {
     }
 
     async fn prepare_remote(&self, cursor: &PulsarCursor) -> Result<(), Error> {
+        Box::pin(self.refuse_renamed()).await?;
         Box::pin(self.refuse_retired(cursor)).await?;
         target::prepare(self.job).await
     }
@@ -148,7 +147,7 @@ impl PulsarTransfer for Migration<'_> {
         &'a self,
         cursor: &PulsarCursor,
     ) -> Result<Box<dyn Following + 'a>, Error> {
-        let Self { job, source, client } = *self;
+        let Self { job, source, client, .. } = *self;
         let (topic, remote) = job.link();
         if Notes::of(cursor).await.must_resume {
             self.skip_copied(cursor).await?;
@@ -205,6 +204,11 @@ impl PulsarTransfer for Migration<'_> {
     }
 }
 
+/// A check that an outage has prevented has to run again. A later step handles a refusal, such as a missing namespace.
+fn fail_on_outage(checked: Result<bool, PulsarError>) -> Result<bool, PulsarError> {
+    checked.or_else(|error| if error.is_transient() { Err(error) } else { Ok(false) })
+}
+
 impl Migration<'_> {
     fn pair<'a>(&'a self, there: &'a str) -> Pair<'a> {
         Pair { source: self.source, client: self.client, link: self.job.link(), there }
@@ -215,13 +219,30 @@ impl Migration<'_> {
         Records::new(self.source, topic, self.client, &self.job.remote_topic(), remote)
     }
 
+    /// Fails if the source was rebuilt under another name after a failover. Its messages would pass for the old cluster's.
+    async fn refuse_renamed(&self) -> Result<(), Error> {
+        if self.job.remote.carry.subscriptions.is_empty()
+            || self.has_checked_name.load(Ordering::Relaxed)
+        {
+            return Ok(());
+        }
+        if fail_on_outage(self.records().is_source_renamed().await)? {
+            return Err(Error::refusal(format!(
+                "the source was rebuilt after the failover, and is not named {} any more; stop this replication, and \
+                 start one whose source's address ends with the new name",
+                self.source.name()
+            )));
+        }
+        self.has_checked_name.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
     /// Fails if the topic was deleted at the remote after a failover. Copying it again would send processed messages to
     /// the live cluster.
     async fn refuse_retired(&self, cursor: &PulsarCursor) -> Result<(), Error> {
         let Self { job, source, .. } = *self;
-        // The later steps report a cluster that fails.
         if job.remote.carry.subscriptions.is_empty()
-            || !Box::pin(self.is_deleted_at_remote(cursor)).await.unwrap_or(false)
+            || !fail_on_outage(Box::pin(self.is_deleted_at_remote(cursor)).await)?
         {
             return Ok(());
         }
@@ -242,7 +263,7 @@ impl Migration<'_> {
     /// Whether the remote has had the topic, and has none or another one now. A broker's deletion of an inactive topic
     /// does not count once that has had copies.
     async fn is_deleted_at_remote(&self, cursor: &PulsarCursor) -> Result<bool, PulsarError> {
-        let Self { job, source, client } = *self;
+        let Self { job, source, client, .. } = *self;
         let (there, progress) = (job.remote_topic(), cursor.progress());
         let is_missing = client.partitions(root(&there)).await?.is_none();
         let Some(known_ms) = known_creation_ms(&progress) else {
