@@ -159,7 +159,7 @@ impl Judge<'_> {
             self.not_ready("unsent", None, &self.overdue(&detail), [Remedy::Why]);
         }
         for (name, difference) in &comparison.subscriptions {
-            self.losses(name, difference);
+            self.losses(name, difference, comparison.is_old_primary);
             self.repeats(name, difference);
             self.waiting(name, difference, comparison.replicates_back);
         }
@@ -170,7 +170,7 @@ impl Judge<'_> {
         }
     }
 
-    fn losses(&mut self, name: &str, difference: &Difference) {
+    fn losses(&mut self, name: &str, difference: &Difference, is_old_primary: bool) {
         let Difference { skipped, missing, is_absent, is_unchecked, ref problem, .. } = *difference;
         if skipped > 0 {
             let detail = format!(
@@ -188,7 +188,16 @@ impl Judge<'_> {
                 "the standby would not deliver {} of its backlog",
                 counted(missing, "entry")
             );
-            self.not_ready("undelivered", Some(name), &detail, [Remedy::Recopy]);
+            if is_old_primary {
+                // `resend` replaces no topic that applications have used.
+                let detail = format!(
+                    "{detail}; once the standby's stranded messages have arrived at the source, delete the topic at \
+                     the standby, and georepl copies it again"
+                );
+                self.not_ready("undelivered", Some(name), &detail, []);
+            } else {
+                self.not_ready("undelivered", Some(name), &detail, [Remedy::Recopy]);
+            }
         } else if let Some(problem) = problem {
             let readiness = if is_unchecked { Readiness::Unknown } else { Readiness::NotReady };
             self.add(readiness, self.advice.finding("unchecked", Some(name), problem));

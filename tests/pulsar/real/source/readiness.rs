@@ -269,6 +269,45 @@ fn subscription_from_after_a_failover_is_caught_up_although_it_reaches_the_old_p
 }
 
 #[test]
+#[ignore = "slow: .ci/full servers"]
+fn old_primary_whose_subscription_has_expired_is_refilled_after_the_topic_is_deleted_there() {
+    let route = Route::new(&SHARED);
+    let [idle, busy] = ["idle", "busy"].map(|name| route.with_backlog(name));
+    route.sync("");
+    route.fail_over("");
+    route.sync("");
+    for topic in [&idle, &busy] {
+        route.admin(format!("unsubscribe {topic} app"));
+        route.trim(topic);
+    }
+    SHARED.java(format!("produce east {busy} --from 3"));
+    let forth = route.line("replicate", &format!("{idle} {busy} --subscriptions --follow"));
+    let _following = [forth, route.back("replicate --subscriptions --follow")]
+        .map(|line| route.shell.spawn(&line));
+    let (west, east) = (&route.west, &route.east);
+    let status = |topic: &str| format!("status --region {east} --to {west} {topic} --max-lag 30s");
+    for topic in [&idle, &busy] {
+        let said = route.failure(&status(topic));
+        assert!(said.contains("delete the topic at the standby"), "{said}");
+    }
+    until("the copy", || (SHARED.numbers("west", &busy) == [3]).then_some(()));
+    for topic in [&idle, &busy] {
+        route.set("west", &topic.replace("://", "/"), "DELETE ?force=true null");
+    }
+    for (topic, backlog) in [(idle, 0..3), (busy, 0..4)] {
+        until("ready", || {
+            let output = route.shell.command(&status(&topic)).output().unwrap();
+            let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+            if let Some(seek) = said.lines().find(|line| line.trim().starts_with("georepl seek ")) {
+                route.run_advice(seek, "seek");
+            }
+            output.status.success().then_some(())
+        });
+        assert_eq!(route.deliveries("west", &topic, "app"), Vec::from_iter(backlog));
+    }
+}
+
+#[test]
 fn status_names_the_quota_that_keeps_a_replication_from_starting() {
     let route = Route::new(&SHARED);
     let topic = route.topic("t");
@@ -307,6 +346,15 @@ fn daemon_refuses_a_source_that_was_rebuilt_under_another_name() {
     };
     replicate(&route.east, &north, 0);
     assert!(replicate(&route.west, &route.east, 1).contains("is not named west any more"));
+
+    // The check needs east, so it cannot run when this replication starts.
+    clusters.servers.run(&["kill", "east"]);
+    let line = route.line("replicate", &format!("{topic} --subscriptions --follow"));
+    let mut following = route.shell.spawn(&line);
+    following.says("connecting to the remote");
+    clusters.servers.run(&["start", "east"]);
+    following.says("is not named west any more");
+    drop(following);
     replicate(&north, &route.east, 0);
 }
 

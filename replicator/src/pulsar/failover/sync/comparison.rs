@@ -38,6 +38,8 @@ pub struct Comparison {
     pub has_table: bool,
     /// The remote has a replication to the source, which may have stopped.
     pub replicates_back: bool,
+    /// The applications have failed over from the remote.
+    pub is_old_primary: bool,
     /// The entries before the mark that are not replicated.
     pub unsent: u64,
     /// By name, without the subscriptions that have moved to the remote.
@@ -135,6 +137,7 @@ impl PartitionSync {
             is_terminated: view.is_terminated && !positions.is_terminated,
             has_table: positions.has_compactor,
             replicates_back: view.sent_back.is_some(),
+            is_old_primary: back.moved(Subject::Producers).is_some_and(|moved| moved.is_failover()),
             unsent: positions.ledgers.count(positions.replicated, mark.source_end),
             subscriptions,
             abandoned: self.abandoned(positions, &view).await?,

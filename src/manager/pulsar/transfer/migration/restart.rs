@@ -2,6 +2,7 @@
 //! remote's topic.
 //!
 //! A producer that simply reconnects after a failover would create a topic again that the new primary has just deleted.
+//! In the other direction, it would accept an emptied old primary without that cluster's own messages.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,9 +26,11 @@ pub(super) struct Restart {
     failover_ms: Mutex<Option<Option<u64>>>,
     /// The applications have moved to the remote.
     is_switched: AtomicBool,
+    /// The remote is the old primary, and has had no copy whose loss a handshake would notice.
+    may_return_empty: AtomicBool,
 }
 
-/// Opens no second session to a remote that has the applications.
+/// Opens no second session while the remote's topic needs the checks of a start.
 struct Producer {
     inner: Arc<dyn RemoteProducer>,
     restart: Arc<Restart>,
@@ -40,8 +43,9 @@ impl Restart {
     }
 
     /// After a failover from the remote, that cluster may return empty.
-    pub(super) fn on_positions(&self, positions: &Positions, remote: &str) {
+    pub(super) fn on_positions(&self, positions: &Positions, remote: &str, has_sent: bool) {
         let found = failover_from(positions, remote);
+        self.may_return_empty.store(found.is_some() && !has_sent, Ordering::Relaxed);
         if self.failover_ms.lock().replace(found).is_some_and(|known| known < found) {
             self.due.notify_one();
         }
@@ -49,6 +53,10 @@ impl Restart {
 
     pub(super) fn set_switched(&self, is_switched: bool) {
         self.is_switched.store(is_switched, Ordering::Relaxed);
+    }
+
+    fn needs_checks(&self) -> bool {
+        self.is_switched.load(Ordering::Relaxed) || self.may_return_empty.load(Ordering::Relaxed)
     }
 
     pub(super) fn producer(
@@ -67,7 +75,7 @@ impl RemoteProducer for Producer {
         events: SessionEvents,
     ) -> Result<OpenedSession, OpenError> {
         let Self { inner, restart, has_opened } = self;
-        if has_opened.load(Ordering::Relaxed) && restart.is_switched.load(Ordering::Relaxed) {
+        if has_opened.load(Ordering::Relaxed) && restart.needs_checks() {
             // In a task, because the replicator may give this handshake up sooner.
             let restart = restart.clone();
             tokio::spawn(async move {

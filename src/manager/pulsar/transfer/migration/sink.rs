@@ -7,12 +7,14 @@ use futures::{FutureExt, TryFutureExt};
 use georepl_replicator::pulsar::__private::PartitionSync;
 use georepl_replicator::pulsar::PulsarCursor;
 use georepl_replicator::pulsar::failover::Positions;
+use georepl_replicator::source::LogSource;
 
 use super::super::parts::follower::{Poll, Results, Round, Sink};
 use super::activity::Unswitched;
 use super::restart::Restart;
 use super::standby::StandbyWatch;
 use crate::error::Error;
+use crate::source::has_sent;
 use crate::source::pulsar::{Anchor, Notes};
 
 pub(super) struct SyncSink<'a> {
@@ -59,7 +61,7 @@ impl Sink for SyncSink<'_> {
             return;
         }
         if let Ok(positions) = poll.positions {
-            self.restart.on_positions(positions, self.remote_name);
+            self.restart.on_positions(positions, self.remote_name, has_sent(&cursor.progress()));
         }
         if poll.is_check {
             self.sync.renew();
