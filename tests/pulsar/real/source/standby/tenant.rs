@@ -337,8 +337,15 @@ impl<'a> Tenant<'a> {
                 self.java(format!("admin {} unsubscribe {partition} {name}", self.home()));
                 self.unprocessed.remove(&cursor);
             }
-            4 => self.produce(standby, partition, "--size 20"),
-            5 if self.retains => self.consume(standby, &cursor),
+            4 => {
+                let namespace = Vec::from_iter(partition.split('/').skip(2).take(2)).join("/");
+                self.await_resource(standby, &format!("namespaces/{namespace}"), "bundles");
+                self.produce(standby, partition, "--size 20");
+            }
+            5 if self.retains => {
+                self.await_resource(standby, partition, "stats");
+                self.consume(standby, &cursor);
+            }
             6 => self.grant(format!("role{}", self.next_number)),
             7 if let Some(role) = self.roles.iter().find(|role| *role != "app").cloned() => {
                 self.roles.remove(&role);
@@ -352,8 +359,16 @@ impl<'a> Tenant<'a> {
             9..=12 => self.add_topic(),
             _ => {
                 let side = self.rng.usize(..2);
+                self.await_resource(side, partition, "stats");
                 self.java(format!("admin {} unload {partition}", NAMES[side]));
             }
+        }
+    }
+
+    /// The daemon may not have created a new namespace or topic in the standby yet.
+    fn await_resource(&mut self, side: usize, resource: &str, path: &str) {
+        if self.route.show(NAMES[side], resource, path).is_null() {
+            self.await_readiness();
         }
     }
 
