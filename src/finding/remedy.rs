@@ -355,9 +355,10 @@ impl Target<'_> {
             rename.map(|Renamed { from, to }| format!(" --map {}", quote(&format!("{to}={from}"))));
         let (remote, map) = (self.address(None), map.unwrap_or_default());
         let source = self.scope.source.as_deref().map_or_else(|| "\"${SOURCE:?}\"".into(), quote);
-        let mut commands = vec![format!(
-            "georepl replicate --from {remote} --to {source} {topics}{map} --subscriptions"
-        )];
+        // A mere standby's acknowledgements can be from before a reset at the source, and would undo it.
+        let sync = if removes.is_some() { "" } else { " --subscriptions" };
+        let mut commands =
+            vec![format!("georepl replicate --from {remote} --to {source} {topics}{map}{sync}")];
         commands.extend(removes.map(|name| {
             format!("georepl remote remove {} {topics} --region {remote} --if-drained", quote(name))
         }));

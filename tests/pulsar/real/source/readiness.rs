@@ -308,6 +308,23 @@ fn old_primary_whose_subscription_has_expired_is_refilled_after_the_topic_is_del
 }
 
 #[test]
+fn fetching_the_standbys_own_messages_keeps_a_replay_at_the_source() {
+    let route = Route::new(&SHARED);
+    route.admin(format!("retain {}", route.namespace));
+    let topic = route.with_backlog("t");
+    route.produce(&topic, 3..5);
+    route.consume(&topic, "app --count 3 --leave 0");
+    route.sync("");
+    SHARED.java(format!("produce east {topic} --from 5"));
+    route.admin(format!("rewind {topic} app"));
+    SHARED.java(format!("consume east {topic} app --count 2 --leave 0"));
+    let said = route.readiness(&topic, 1);
+    let (_, advice) = said.split_once("to replicate once from east").expect(&said);
+    route.run_advice(advice, "replicate");
+    assert_eq!(route.deliveries("west", &topic, "app"), [0, 1, 2, 3, 4, 5]);
+}
+
+#[test]
 fn status_names_the_quota_that_keeps_a_replication_from_starting() {
     let route = Route::new(&SHARED);
     let topic = route.topic("t");
