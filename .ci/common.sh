@@ -51,7 +51,7 @@ require_disk_space() {
 
 # Downloads BookKeeper and Pulsar, so that no test waits for the network.
 fetch_servers() {
-    require javac openjdk-17-jdk-headless
+    fetch_jdks
     require mvn maven
     require curl curl
     tests/rig/bookkeeper/rig fetch
@@ -65,18 +65,23 @@ fetch_pulsar() {
     for release; do PULSAR_VERSION=$release tests/rig/pulsar/rig fetch; done
 }
 
-# Exports JAVA25_HOME, the JDK of Pulsar 5. If none is installed it comes from conda-forge: Debian 12 has none, and a
-# Debian package would also become the default java of the other servers.
-fetch_jdk25() {
-    local prefix
-    prefix=$(realpath -m "${CARGO_TARGET_DIR:-target}/jdk25")
-    if [ -z "${JAVA25_HOME:-}" ] && ! tests/rig/pulsar/rig jdk 25 >/dev/null 2>&1; then
+# The default releases run on JDK 25, and older ones on JDK 17.
+fetch_jdks() {
+    fetch_jdk 25
+    fetch_jdk 17
+}
+
+# Exports JAVA<major>_HOME for the rigs. A JDK that is not installed comes from conda-forge, because Debian 12 has no JDK 25.
+fetch_jdk() {
+    local major=$1 variable=JAVA$1_HOME prefix home
+    prefix=$(realpath -m "${CARGO_TARGET_DIR:-target}/jdk$major")
+    if [ -z "${!variable:-}" ] && ! tests/rig/pulsar/rig jdk "$major" >/dev/null 2>&1; then
         [ -x "$prefix/lib/jvm/bin/javac" ] ||
-            micromamba create -q -y -p "$prefix" --override-channels -c conda-forge 'openjdk=25' >/dev/null ||
-            { echo "JDK 25 is missing; install it or micromamba, or set JAVA25_HOME" >&2; return 1; }
-        export JAVA25_HOME=$prefix/lib/jvm
+            micromamba create -q -y -p "$prefix" --override-channels -c conda-forge "openjdk=$major" >/dev/null ||
+            { echo "JDK $major is missing; install it or micromamba, or set $variable" >&2; return 1; }
+        export "$variable=$prefix/lib/jvm"
     fi
-    JAVA25_HOME=$(tests/rig/pulsar/rig jdk 25) && export JAVA25_HOME
+    home=$(tests/rig/pulsar/rig jdk "$major") && export "$variable=$home"
 }
 
 # Installs the pinned packages of tests/browser/package-lock.json.

@@ -37,13 +37,9 @@ impl Servers {
     /// If they cannot be started.
     #[must_use]
     pub fn up(rig: &str, options: &[&str]) -> Self {
-        for program in ["java", "javac", "mvn"] {
-            let found = Command::new(program).arg("-version").output().is_ok();
-            assert!(
-                found,
-                "no {program}: install a JDK 17 and Maven, as in `apt-get install openjdk-17-jdk-headless maven`"
-            );
-        }
+        // The rig itself reports a missing JDK.
+        let has_maven = Command::new("mvn").arg("-version").output().is_ok();
+        assert!(has_maven, "no mvn: install Maven");
         let dir = tempfile::tempdir().expect("there is room for temporary files");
         let script = [env!("CARGO_MANIFEST_DIR"), "rig", rig, "rig"].iter().collect();
         let (servers, owner) = (Self { script, dir }, std::process::id().to_string());

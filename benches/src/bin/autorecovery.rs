@@ -26,7 +26,7 @@ use georepl_tests::rig::Rig;
 /// The CPU time is the daemon's. Every replica is verified after each repair.
 #[derive(Debug, Parser)]
 #[command(
-    after_help = "Example:\n  TMPDIR=/dev/shm cargo run --release -p georepl-benches --features interop --bin autorecovery\n\nIt needs a JDK 17, Maven, and 20 GB in TMPDIR."
+    after_help = "Example:\n  TMPDIR=/dev/shm cargo run --release -p georepl-benches --features interop --bin autorecovery\n\nIt needs a JDK 25, Maven, and 20 GB in TMPDIR."
 )]
 struct Arguments {
     /// Small ledgers, of 10 entries each

@@ -31,7 +31,7 @@ use serde_json::Value;
 /// to real bookies ends early at 1 GiB. A bookie is killed under 100 unconfirmed entries, with a spare.
 #[derive(Debug, Parser)]
 #[command(
-    after_help = "Example:\n  TMPDIR=/dev/shm cargo run --release -p georepl-benches --features interop --bin bookkeeper -- --sizes 1024\n\nIt needs a JDK 17, Maven, and 12 GB in TMPDIR."
+    after_help = "Example:\n  TMPDIR=/dev/shm cargo run --release -p georepl-benches --features interop --bin bookkeeper -- --sizes 1024\n\nIt needs a JDK 25, Maven, and 12 GB in TMPDIR."
 )]
 struct Arguments {
     /// What is measured

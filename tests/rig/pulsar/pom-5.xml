@@ -9,7 +9,6 @@
 
   <properties>
     <pulsar.version>5.0.1</pulsar.version>
-    <rig.jdk>25</rig.jdk>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
   </properties>
 

@@ -47,7 +47,7 @@ use self::testbed::{Link, Testbed};
 /// With --georepl, the source is a Pulsar cluster for both replicators, and georepl runs as its own process.
 #[derive(Debug, Parser)]
 #[command(
-    after_help = "Example:\n  cargo run --release -p georepl-benches --features interop --bin pulsar -- --rounds 1\n\nIt needs a JDK 17 and Maven, unless --null-only is given."
+    after_help = "Example:\n  cargo run --release -p georepl-benches --features interop --bin pulsar -- --rounds 1\n\nIt needs a JDK 25 and Maven, unless --null-only is given."
 )]
 struct Arguments {
     /// How often each is measured

@@ -535,7 +535,7 @@ fn blue_green_migration_of_the_source_is_named() {
 }
 
 #[test]
-#[ignore = "needs JDK 25: .ci/full servers"]
+#[ignore = "needs Pulsar 5: .ci/full servers"]
 fn pulsar_5_names_its_scalable_topics_and_takes_a_replicators_schemas() {
     let clusters = Clusters::up("--west-version 5.0.1");
     let route = Route::new(&clusters);
