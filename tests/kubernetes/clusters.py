@@ -55,7 +55,7 @@ class Clusters:
         with urllib.request.build_opener(urllib.request.ProxyHandler({}), tls).open(request, timeout=60) as response:
             return json.loads(response.read() or "null")
 
-    def create(self, tenant: str, partitions: int = 4) -> "Orders":
+    def create(self, tenant: str, partitions: int = 4) -> Orders:
         """The role georepl administers the tenant in both clusters, and is no superuser."""
         for cluster in ("west", "east"):
             self.admin(cluster, "PUT", f"tenants/{tenant}", {"adminRoles": ["georepl"], "allowedClusters": [cluster]})

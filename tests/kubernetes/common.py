@@ -5,12 +5,10 @@ import subprocess
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 ROOT = Path(__file__).resolve().parents[2]
 CHART = ROOT / "packaging/helm/georepl"
-
-T = TypeVar("T")
 
 
 def run(*command: str | Path, **options: Any) -> str:
@@ -20,7 +18,7 @@ def run(*command: str | Path, **options: Any) -> str:
     return done.stdout
 
 
-def until(what: str, poll: Callable[[], T | None], seconds: float = 180) -> T:
+def until[T](what: str, poll: Callable[[], T | None], seconds: float = 180) -> T:
     deadline = time.monotonic() + seconds
     while not (value := poll()):
         assert time.monotonic() < deadline, f"timed out waiting for {what}"
