@@ -1,5 +1,5 @@
 # docker build -f Containerfile -t georepl:0.1.5 .
-FROM rust:1.95-slim-bookworm AS build
+FROM rust:1.100-slim-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN cargo build --locked --release -p georepl --bin georepl && packaging/image-root target/release/georepl /image

@@ -11,7 +11,7 @@ jobs:
   run:
     runs-on: ubuntu-latest
     timeout-minutes: 90
-    container: {image: "rust:1.95-bookworm", options: --init}
+    container: {image: "rust:1.100-bookworm", options: --init}
     steps:
       - uses: actions/checkout@v4
         with: {persist-credentials: false}

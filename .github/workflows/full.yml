@@ -24,7 +24,7 @@ jobs:
       matrix:
         part: ${{ fromJSON(needs.list.outputs.parts) }}
     # The part kubernetes creates namespaces and mounts.
-    container: {image: "rust:1.95-bookworm", options: --init --privileged}
+    container: {image: "rust:1.100-bookworm", options: --init --privileged}
     steps:
       - uses: actions/checkout@v4
         # The part semver builds the released commits.

@@ -17,9 +17,9 @@ use crate::{Failed, Figure, Spread, Unit, percentile, spread};
 pub fn machine_limits(directories: &[&Path]) -> Result<Vec<Figure>, Failed> {
     let mut figures = Vec::new();
     let (source, mut target) = (vec![7_u8; MEMORY_BYTES], vec![1_u8; MEMORY_BYTES]);
-    let blocks = || source.chunks_exact(BLOCK_BYTES);
+    let blocks = || source.as_chunks::<BLOCK_BYTES>().0;
     let copied = bytes_per_second(|| {
-        for (to, from) in target.chunks_exact_mut(BLOCK_BYTES).zip(blocks()) {
+        for (to, from) in target.as_chunks_mut::<BLOCK_BYTES>().0.iter_mut().zip(blocks()) {
             to.copy_from_slice(black_box(from));
             black_box(&to);
         }

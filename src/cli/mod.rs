@@ -2,6 +2,7 @@
 
 mod args;
 mod client;
+#[expect(clippy::result_large_err, reason = "the first error ends the demo")]
 mod demo;
 mod exit;
 mod interrupt;

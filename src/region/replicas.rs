@@ -39,9 +39,10 @@ impl Region {
                 None => Duration::MAX,
             };
             if let Ok(Err(_)) = timeout(delay, bookies.changed()).await {
-                return std::future::pending().await;
+                break;
             }
         }
+        std::future::pending().await
     }
 
     /// Scans these topics, or all if none is given.

@@ -96,8 +96,8 @@ impl Entry {
         let (header, room) = head.split_at_mut(HEADER_BYTES);
         let lac = lac.map_or(-1, |lac| signed(lac.get()));
         let fields = [signed(ledger.get()), signed(entry.get()), lac, signed(length)];
-        for (at, field) in header.chunks_exact_mut(8).zip(fields) {
-            at.copy_from_slice(&field.to_be_bytes());
+        for (at, field) in header.as_chunks_mut().0.iter_mut().zip(fields) {
+            *at = field.to_be_bytes();
         }
         let mut digest = [0; DIGEST_BYTES_MAX];
         let digest_bytes = digester.write(header, &payload, &mut digest);

@@ -153,6 +153,7 @@ async fn redirect_out_of_tls_names_the_load_balancer() {
     std::fs::write(shell.0.path().join("ca"), authority.pem()).unwrap();
     let (certificate, key) = authority.issue(&["127.0.0.1"]);
     let chain = pem::certificates("the certificate", certificate.as_bytes()).unwrap();
+    #[expect(deprecated, reason = "the tests compile only one provider")]
     let config = ServerConfig::builder()
         .with_no_client_auth()
         .with_single_cert(chain, pem::private_key(key.as_bytes()).unwrap());

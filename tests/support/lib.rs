@@ -44,6 +44,9 @@ pub mod throttle;
 
 mod topics;
 
+// Cargo.toml says why these two are not dev-dependencies.
+use {commitlog as _, proptest as _};
+
 pub use seed::seed;
 pub use signal::signal;
 pub use topics::entries;

@@ -141,7 +141,7 @@ impl Handshake<'_> {
         let left = self.watermark.map(Published::from);
         // An empty remote may only lack its disk, and is not behind once that is back.
         let skipped = Published { incarnation: left.map_or(0, |_| incarnation), position };
-        let skipped = Some(skipped).filter(|_| self.progress.last_published <= left);
+        let skipped = (self.progress.last_published <= left).then_some(skipped);
         noticed.is_none().then_some(Recheck::Lost { skipped, left })
     }
 

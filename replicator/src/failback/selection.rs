@@ -77,7 +77,7 @@ impl Selection {
         let was_passed = Some(position) <= self.record.passed;
         let ordinary = relay.map_or(Route::Normal, |relay| Route::Relay(Some(relay)));
         let Some(theirs) = self.theirs.as_deref() else { return unless(was_passed, ordinary) };
-        let restored = Some(&theirs.restored).filter(|_| self.record.skips);
+        let restored = self.record.skips.then_some(&theirs.restored);
         let Some(origin) = facts.replicated_from() else {
             let covers = |marks: &Marks| marks.covers(local, facts.audience(), self.log, position);
             return unless(was_passed || restored.is_some_and(covers), Route::Normal);

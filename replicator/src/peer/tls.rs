@@ -59,6 +59,7 @@ impl PeerTls {
     /// Blocks on the file system.
     pub(super) fn server(&self) -> Result<ServerTls, PeerError> {
         let [ca, cert, key] = self.read()?;
+        #[expect(deprecated, reason = "the listener uses the provider of `TlsClient`")]
         let provider = Arc::new(ring::default_provider());
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(certificates("CA bundle", &ca)?);

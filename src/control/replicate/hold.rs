@@ -44,7 +44,7 @@ impl<'a> Hold<'a> {
     /// Renews the lease until the future is dropped.
     pub(super) async fn renew(&self) -> Infallible {
         if self.region.is_none() {
-            return std::future::pending().await;
+            std::future::pending::<()>().await;
         }
         if self.name.is_none() {
             tokio::time::sleep(NAMELESS_DELAY).await;

@@ -253,7 +253,7 @@ impl Judge<'_> {
             "the standby has a backlog of {} that the source lacks, so the source's consumers never get them",
             counted(entries, "entry")
         );
-        let removes = Some(self.evidence.source).filter(|_| !replicates_back);
+        let removes = (!replicates_back).then_some(self.evidence.source);
         self.not_ready("waiting", Some(name), &detail, [self.advice.replicate_back(removes)]);
     }
 

@@ -222,6 +222,10 @@ impl fmt::Debug for TlsServer {
 }
 
 /// Named here, so that nothing depends on what else the process has installed.
+#[expect(
+    deprecated,
+    reason = "only aws-lc has a post-quantum key exchange, and is slow to compile"
+)]
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }

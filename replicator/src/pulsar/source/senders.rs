@@ -21,7 +21,7 @@ pub(super) fn of(entries: &[(Position, Bytes)]) -> BTreeSet<Option<String>> {
     for frame in entries.iter().filter_map(|(_, entry)| Frame::parse(entry.clone()).ok()) {
         let Ok(facts) = frame.facts() else { continue };
         let Some(sender) = facts.sender() else { continue };
-        let sender = Some(sender).filter(|_| !facts.is_restored());
+        let sender = (!facts.is_restored()).then_some(sender);
         if senders.iter().all(|known| known.as_deref() != sender) {
             senders.insert(sender.map(Into::into));
         }

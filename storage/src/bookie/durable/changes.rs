@@ -228,7 +228,7 @@ impl Bookie {
         }
         for (ledger, lac) in lacs {
             // A ledger whose LAC cannot be told ends its waits: who waits asks elsewhere.
-            let passed = lac.map_or(Some(EntryId(u64::MAX)), |lac| lac);
+            let passed = lac.unwrap_or(Some(EntryId(u64::MAX)));
             for wait in waits.take_passed(ledger, passed) {
                 self.end_wait(wait, lac);
             }

@@ -87,6 +87,7 @@ impl Security {
         }
         let tls = tls.map_err(|error| TlsError::Unusable(error.to_string()))?;
         // The client library panics without a default provider. An error means that there is one.
+        #[expect(deprecated, reason = "the provider of `TlsClient`")]
         let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
         Ok(Self { tls: Some(tls), ..self })
     }
