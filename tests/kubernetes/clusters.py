@@ -24,7 +24,9 @@ class Clusters:
 
     def start(self) -> None:
         request = ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "30"]
-        run(*request, "-subj", "/CN=ca", "-keyout", "ca.key", "-out", "ca.pem", cwd=self.directory)
+        # Python's default TLS context refuses a CA without a key usage.
+        authority = ["-subj", "/CN=ca", "-addext", "keyUsage=keyCertSign"]
+        run(*request, *authority, "-keyout", "ca.key", "-out", "ca.pem", cwd=self.directory)
         extensions = ["-addext", "subjectAltName=IP:127.0.0.1", "-addext", "basicConstraints=CA:FALSE"]
         server = ["-subj", "/CN=127.0.0.1", "-CA", "ca.pem", "-CAkey", "ca.key", *extensions]
         run(*request, *server, "-keyout", "server.key", "-out", "server.pem", cwd=self.directory)
