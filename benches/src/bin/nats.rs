@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use async_nats::Client;
 use async_nats::jetstream::consumer::pull::OrderedConfig;
 use async_nats::jetstream::context::GetStreamErrorKind;
-use async_nats::jetstream::stream::{Config, Source, StorageType, Stream};
+use async_nats::jetstream::stream::{Config, External, Source, StorageType, Stream};
 use async_nats::jetstream::{self, Context};
 use bytes::Bytes;
 use clap::Parser;
@@ -34,7 +34,7 @@ use tempfile::TempDir;
 /// Every payload is compared afterwards. The processor time is that of both servers. RAW is one synced copy with dd.
 #[derive(Debug, Parser)]
 #[command(
-    after_help = "Example:\n  cargo build --release -p georepl -p georepl-benches\n  target/release/nats --sizes 1024 --rounds 3\n\nThe server is Debian's package nats-server."
+    after_help = "Example:\n  cargo build --release -p georepl -p georepl-benches\n  target/release/nats --sizes 1024 --rounds 3\n\nTo build the server:\n  go install github.com/nats-io/nats-server/v2@v2.15.4"
 )]
 struct Arguments {
     /// Sizes of payloads, in bytes
@@ -67,7 +67,7 @@ async fn main() -> Result<(), Failed> {
         Ok(version) => Some(version),
         Err(error) => {
             let program = server.display();
-            eprintln!("no peer: {program} does not run ({error}); apt-get install nats-server");
+            eprintln!("no peer: {program} does not run ({error}); see --help");
             None
         }
     };
@@ -217,8 +217,9 @@ impl Servers {
         let filled = stream.get_info().await?.state;
         assert_eq!(filled.messages, entries, "the stream has every message once");
 
-        let source =
-            Source { name: STREAM.into(), domain: Some("west".into()), ..Source::default() };
+        // The client would send its own field `domain` along, which a current server rejects.
+        let external = External { api_prefix: "$JS.west.API".into(), delivery_prefix: None };
+        let source = Source { name: STREAM.into(), external: Some(external), ..Source::default() };
         let mirror =
             Config { name: MIRROR.into(), storage, mirror: Some(source), ..Config::default() };
         let (begun, cpu) = (Instant::now(), self.cpu()?);
