@@ -8,11 +8,12 @@ use std::process::{Command, ExitCode};
 const GEOREPL: &str = env!("CARGO_BIN_EXE_georepl");
 const DIRECTORY: &str = env!("CARGO_TARGET_TMPDIR");
 
-const BENCHMARKS: [(&str, &[&str]); 4] = [
+const BENCHMARKS: [(&str, &[&str]); 5] = [
     ("disk", &["--directory", DIRECTORY, "--georepl", GEOREPL]),
     ("append", &["--directory", DIRECTORY]),
     ("nats", &["--directory", DIRECTORY, "--georepl", GEOREPL, "--rounds", "3"]),
     ("replicate", &["--sizes", "1024", "--topics", "1", "--rounds", "3"]),
+    ("peer", &["--directory", DIRECTORY, "--cases", "backlog,live,logs,files", "--tls"]),
 ];
 
 fn main() -> ExitCode {

@@ -19,6 +19,7 @@ pub mod binary;
 mod delay;
 
 mod ledgers;
+mod memory_logs;
 #[cfg(feature = "interop")]
 mod null_bookies;
 mod pair;
@@ -30,6 +31,7 @@ pub use delay::delay_line;
 pub use ledgers::{Appender, ledger_options, on_disk};
 pub use limits::{BitSet, Work, hops, raw};
 pub use machine::machine_limits;
+pub use memory_logs::{MemoryLogs, log_message, log_name, verify_log};
 #[cfg(feature = "interop")]
 pub use null_bookies::{null_bookies, raw_appends};
 pub use pair::{

@@ -110,7 +110,7 @@ fn unchanged_compares_a_run_with_status() {
     let directory = tempfile::tempdir().unwrap();
     let arguments = ["--directory", directory.path().to_str().unwrap(), "--topics", "50"];
     let report = report(env!("CARGO_BIN_EXE_unchanged"), &arguments);
-    assert_eq!(rates(&report), ["status", "replicate"]);
+    assert_eq!(rates(&report), ["first replicate", "status", "replicate"]);
 }
 
 #[test]
@@ -171,9 +171,13 @@ fn topics_opens_and_idles() {
 
 #[test]
 fn peer_measures_two_processes_beside_a_bare_socket() {
-    let report =
-        report(env!("CARGO_BIN_EXE_peer"), &["--rounds", "1", "--entries", "500", "--tls"]);
-    assert_eq!(rates(&report).len(), 6);
+    let directory = tempfile::tempdir().unwrap();
+    let arguments =
+        ["--rounds", "1", "--entries", "500", "--topics", "1,3", "--tls", "--directory"];
+    let arguments = [&arguments[..], &[directory.path().to_str().unwrap()]].concat();
+    let report = report(env!("CARGO_BIN_EXE_peer"), &arguments);
+    assert_eq!(rates(&report).len(), 21);
+    assert!(rates(&report).contains(&"files, topics: 3, georepl with TLS"));
     assert!(figure(&report, "lag p50, georepl") > 0.0);
     assert!((0.0..1.0).contains(&figure(&report, "share of the link, whole run, RAW")));
 }

@@ -1,4 +1,4 @@
-//! What `replicate --all` costs when it has nothing to send.
+//! What `replicate --all` costs for many small topics, and again when it has nothing to send.
 
 use std::path::{Path, PathBuf};
 
@@ -11,6 +11,7 @@ use georepl_benches::{
 };
 
 const CONCURRENT_TOPICS: usize = 256;
+const MESSAGES: usize = 5;
 
 /// Replicates many topics to a second directory, and then times the same command against status.
 ///
@@ -23,7 +24,7 @@ struct Arguments {
     /// A directory on the disk to measure
     #[arg(long, value_name = "DIR", default_value = ".")]
     directory: PathBuf,
-    /// Topics, with one message each
+    /// Topics, with five short messages each
     #[arg(long, default_value_t = 3_000, value_parser = clap::value_parser!(u64).range(1..))]
     topics: u64,
     /// How often each is measured
@@ -43,7 +44,7 @@ fn main() -> Result<(), Failed> {
     let [west, east] = ["west", "east"].map(|name| directory.path().join(name));
     tokio::runtime::Runtime::new()?.block_on(fill(&west, topics))?;
     let mut replicate = binary.on(&west, "replicate --all")?;
-    run(&mut [replicate.arg("--to").arg(&east)], topics)?;
+    let first = run(&mut [replicate.arg("--to").arg(&east)], topics)?;
 
     let progress = progress(rounds);
     let (mut status, mut runs) = (Vec::new(), Vec::new());
@@ -56,12 +57,15 @@ fn main() -> Result<(), Failed> {
 
     let samples = Vec::from_iter(runs.iter().map(|run| run.sample));
     let rows = vec![
+        Row::new("first replicate".into(), &[first.sample], &[], &[]),
         Row::new("status".into(), &status, &[], &[]),
         Row::new("replicate".into(), &samples, &[], &status),
     ];
     let value = spread(runs.iter().map(|run| run.written_bytes as f64));
-    let figures =
-        vec![Figure { what: "replicate, bytes written".into(), unit: Unit::Bytes, value }];
+    let figures = vec![
+        Figure::once("first replicate, bytes written", Unit::Bytes, first.written_bytes as f64),
+        Figure { what: "replicate, bytes written".into(), unit: Unit::Bytes, value },
+    ];
     Report { bench: "unchanged", rounds, limits, rows, figures }.print(json)?;
     Ok(())
 }
@@ -70,7 +74,10 @@ async fn fill(directory: &Path, topics: u64) -> Result<(), Failed> {
     let region = Region::open(directory).await?;
     let publish = async |number: u64| {
         let topic = format!("persistent://public/default/bench-{number}");
-        region.publish(&topic, Message::now("message")).await.map(drop)
+        for _ in 0..MESSAGES {
+            region.publish(&topic, Message::now("message")).await?;
+        }
+        Ok::<_, georepl::Error>(())
     };
     let published = stream::iter(0..topics).map(publish).buffer_unordered(CONCURRENT_TOPICS);
     published.try_collect::<()>().await?;

@@ -1,49 +1,60 @@
 //! Replication between two processes through the peer protocol, beside a bare socket.
 
+mod logs;
+#[path = "../../../../examples/own_log"]
+#[allow(dead_code, reason = "the benchmark uses only the example's storage")]
+mod own_log {
+    mod record;
+    mod recovery;
+    mod replication;
+    pub(crate) mod store;
+}
 mod proxy;
 mod raw;
 mod receiver;
+mod regions;
 
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
-use clap::Parser;
-use georepl::Region;
-use georepl::cursor::{ManagedCursor, StartAt};
-use georepl::peer::{PeerConfig, PeerRemote};
-use georepl::replicator::message::{MessageMetadata, compose};
-use georepl::replicator::{EmbeddedTopic, EmbeddedTopics, Replicator};
+use clap::{Parser, ValueEnum};
 use georepl_benches::{
-    Copies, Failed, Figure, Report, Row, Sample, Storage, Unit, at_least_one, composed, in_turns,
-    lane_name, machine_limits, measure, payloads, progress, publish, region, replicator_config,
+    Failed, Figure, Report, Row, Sample, Unit, at_least_one, machine_limits, payloads, progress,
     spread,
 };
 
 use self::proxy::LINK_BYTES_PER_SECOND;
-use self::receiver::{Receiver, Task, stamped};
+use self::receiver::{Load, Task};
 
 const PAYLOAD_BYTES: usize = 1024;
 const LAG_INTERVAL: Duration = Duration::from_millis(1);
 
-/// Replicates 1 KiB entries from this process to a child process. Both regions are in memory.
+/// Replicates 1 KiB entries from this process to a child process.
 ///
-/// "backlog" drains a full topic over loopback, and "live" also publishes it meanwhile. "link" drains
-/// a topic through a proxy that limits the rate to 1 Gb/s and adds 150 ms of round trip; its share
-/// counts payload bytes only. "lag" runs from before a publish to the read in the other process, at
-/// 1,000 messages per second. RAW sends the same payloads over a plain socket, without TLS.
+/// RAW sends the same payloads over a plain socket, without TLS. For the files, RAW appends and syncs the same batches
+/// in one process.
 #[derive(Debug, Parser)]
-#[command(after_help = "Example:\n  cargo run --release -p georepl-benches --bin peer -- --tls")]
+#[command(
+    after_help = "Example:\n  cargo run --release -p georepl-benches --bin peer -- --tls --cases backlog,logs"
+)]
 struct Arguments {
+    /// What to measure [default: all]
+    #[arg(long, value_delimiter = ',')]
+    cases: Vec<Case>,
+    /// The numbers of topics, for the cases logs and files
+    #[arg(long, value_delimiter = ',', default_values_t = [1, 100], value_parser = clap::value_parser!(u64).range(1..))]
+    topics: Vec<u64>,
     /// How often each case is measured
     #[arg(long, default_value_t = 3, value_parser = at_least_one)]
     rounds: usize,
     /// Entries per round; the lag case sends a hundredth of them
     #[arg(long, default_value_t = 500_000, value_parser = clap::value_parser!(u64).range(1..))]
     entries: u64,
-    /// Use mutual TLS
+    /// A directory on the disk to measure, for the case files [default: the current one]
+    #[arg(long, value_name = "DIR")]
+    directory: Option<PathBuf>,
+    /// Measure mutual TLS beside plain TCP
     #[arg(long)]
     tls: bool,
     /// Print the report as JSON
@@ -56,150 +67,173 @@ struct Arguments {
     certificates: Option<PathBuf>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Case {
+    /// Drain a full topic from a region in memory to another
     Backlog,
+    /// The same, while the topic is published
     Live,
+    /// Drain a broker's own logs in memory into another broker's
+    Logs,
+    /// The same into the files of the example own_log
+    Files,
+    /// Drain a region through a proxy with 1 Gb/s and a round trip of 150 ms; the share counts only payloads
     Link,
+    /// The time from before a publish to the read in the other region, at 1,000 messages per second
+    Lag,
 }
 
 /// A whole transfer, and the entries per second in its second half.
 type Transfer = (Sample, f64);
 
-struct Sender {
-    topic: EmbeddedTopic,
-    cursor: Arc<ManagedCursor>,
-    replicator: Replicator,
-    region: Arc<Region>,
+#[derive(Clone, Copy)]
+enum Contender<'a> {
+    Raw,
+    /// With the directory of its certificate, if it uses TLS.
+    Georepl(Option<&'a Path>),
+}
+
+struct Bench<'a> {
+    /// RAW is the first.
+    contenders: Vec<Contender<'a>>,
+    payloads: Vec<Bytes>,
+    progress: indicatif::ProgressBar,
+    report: Report,
 }
 
 #[tokio::main]
 async fn main() -> Result<(), Failed> {
-    let Arguments { rounds, entries, tls, json, receive, certificates } = Arguments::parse();
+    let Arguments { cases, topics, rounds, entries, directory, tls, json, receive, certificates } =
+        Arguments::parse();
     if let Some(task) = receive {
-        return receiver::run(task, entries, certificates.as_deref()).await;
+        let load = Load { topics: topics[0], entries, directory: directory.as_deref() };
+        return receiver::run(task, load, certificates.as_deref()).await;
     }
-    let directory = tls.then(receiver::write_certificate).transpose()?;
-    let tls = directory.as_ref().map(tempfile::TempDir::path);
-    let (limits, progress) = (machine_limits(&[])?, progress(4 * rounds));
-    let (payloads, mut rows, mut figures) = (payloads(PAYLOAD_BYTES), Vec::new(), Vec::new());
-    for (case, name) in [(Case::Backlog, "backlog"), (Case::Live, "live"), (Case::Link, "link")] {
-        progress.set_message(name);
-        let (mut raws, mut ours) = (Vec::new(), Vec::new());
-        for round in 0..rounds {
-            let raw = raw::transfer(case == Case::Link, &payloads, entries);
-            let our = Box::pin(transfer(case, tls, &payloads, entries));
-            let (raw, our) = in_turns(round, raw, our).await;
-            raws.push(raw?);
-            ours.push(our?);
-            progress.inc(1);
+    let cases = if cases.is_empty() { Case::value_variants() } else { &cases };
+    let directory = directory.as_deref().unwrap_or_else(|| Path::new("."));
+    let mut runs = Vec::new();
+    for &case in cases {
+        let directory = (case == Case::Files).then_some(directory);
+        let counts = if matches!(case, Case::Logs | Case::Files) { &topics[..] } else { &[1] };
+        let load = |&topics| Load { topics, entries: entries.div_ceil(topics), directory };
+        runs.extend(counts.iter().map(|count| (case, load(count))));
+    }
+    let certificates = tls.then(receiver::write_certificate).transpose()?;
+    let mut contenders = vec![Contender::Raw, Contender::Georepl(None)];
+    contenders.extend(certificates.iter().map(|files| Contender::Georepl(Some(files.path()))));
+    let limits = machine_limits(cases.contains(&Case::Files).then_some(directory).as_slice())?;
+    let mut bench = Bench {
+        contenders,
+        payloads: payloads(PAYLOAD_BYTES),
+        progress: progress(runs.len() * rounds),
+        report: Report { bench: "peer", rounds, limits, rows: Vec::new(), figures: Vec::new() },
+    };
+    for (case, load) in runs {
+        Box::pin(bench.run(case, load)).await?;
+    }
+    bench.progress.finish_and_clear();
+    Ok(bench.report.print(json)?)
+}
+
+impl Bench<'_> {
+    async fn run(&mut self, case: Case, load: Load<'_>) -> Result<(), Failed> {
+        let (payloads, entries) = (&self.payloads, load.topics * load.entries);
+        let mut name = format!("{case:?}").to_lowercase();
+        match case {
+            Case::Backlog | Case::Live | Case::Link => {
+                let transfer = async |contender| match contender {
+                    Contender::Raw => raw::transfer(case == Case::Link, payloads, entries).await,
+                    Contender::Georepl(tls) => {
+                        regions::transfer(case, tls, payloads, entries).await
+                    }
+                };
+                let results = self.take_turns(&name, transfer).await?;
+                let samples = |all: &Vec<Transfer>| all.iter().map(|(sample, _)| *sample).collect();
+                self.add_rows(&name, &Vec::from_iter(results.iter().map(samples)));
+                if case == Case::Link {
+                    let share = |rate: f64| rate * PAYLOAD_BYTES as f64 / LINK_BYTES_PER_SECOND;
+                    let whole = |(sample, _): &Transfer| share(sample.rate());
+                    self.add_figures("share of the link, whole run", Unit::Share, &results, whole);
+                    let half = |(_, rate): &Transfer| share(*rate);
+                    self.add_figures("share of the link, second half", Unit::Share, &results, half);
+                }
+            }
+            Case::Logs | Case::Files => {
+                name = format!("{name}, topics: {}", load.topics);
+                let transfer = async |contender| match contender {
+                    Contender::Raw if case == Case::Files => {
+                        logs::append_directly(load, payloads).await
+                    }
+                    Contender::Raw => Ok(raw::transfer(false, payloads, entries).await?.0),
+                    Contender::Georepl(tls) => logs::transfer(load, tls, payloads).await,
+                };
+                let results = self.take_turns(&name, transfer).await?;
+                self.add_rows(&name, &results);
+            }
+            Case::Lag => {
+                let lag = async |contender| match contender {
+                    Contender::Raw => raw::lag(entries.div_ceil(100)).await,
+                    Contender::Georepl(tls) => regions::lag(tls, entries.div_ceil(100)).await,
+                };
+                let results = self.take_turns(&name, lag).await?;
+                self.add_figures("lag p50", Unit::Nanoseconds, &results, |lags| lags[0]);
+                self.add_figures("lag p99", Unit::Nanoseconds, &results, |lags| lags[1]);
+            }
         }
-        let samples = |all: &[Transfer]| all.iter().map(|it| it.0).collect::<Vec<_>>();
-        rows.push(Row::new(format!("{name}, RAW"), &samples(&raws), &[], &[]));
-        rows.push(Row::new(format!("{name}, georepl"), &samples(&ours), &samples(&raws), &[]));
-        for (who, all) in [("RAW", raws), ("georepl", ours)].iter().filter(|_| case == Case::Link) {
-            let share = |what, rate: fn(&Transfer) -> f64| Figure {
-                what: format!("share of the link, {what}, {who}"),
-                unit: Unit::Share,
-                value: spread(
-                    all.iter().map(|it| rate(it) * PAYLOAD_BYTES as f64 / LINK_BYTES_PER_SECOND),
-                ),
-            };
-            figures.extend([share("whole run", |it| it.0.rate()), share("second half", |it| it.1)]);
+        Ok(())
+    }
+
+    /// Each contender's results. Every second round runs in reverse order.
+    async fn take_turns<'a, T>(
+        &'a self,
+        name: &str,
+        measure: impl AsyncFn(Contender<'a>) -> Result<T, Failed>,
+    ) -> Result<Vec<Vec<T>>, Failed> {
+        self.progress.set_message(name.to_owned());
+        let mut results = Vec::from_iter(self.contenders.iter().map(|_| Vec::new()));
+        let mut order = Vec::from_iter(self.contenders.iter().copied().enumerate());
+        for _ in 0..self.report.rounds {
+            for &(index, contender) in &order {
+                results[index].push(Box::pin(measure(contender)).await?);
+            }
+            order.reverse();
+            self.progress.inc(1);
+        }
+        Ok(results)
+    }
+
+    fn add_rows(&mut self, name: &str, results: &[Vec<Sample>]) {
+        for (index, (contender, samples)) in self.contenders.iter().zip(results).enumerate() {
+            let raw = if index == 0 { &[][..] } else { &results[0] };
+            let what = format!("{name}, {}", contender.name());
+            self.report.rows.push(Row::new(what, samples, raw, &[]));
         }
     }
-    progress.set_message("lag");
-    let (mut raws, mut ours) = (Vec::new(), Vec::new());
-    for round in 0..rounds {
-        let our = Box::pin(lag(tls, entries.div_ceil(100)));
-        let (raw, our) = in_turns(round, raw::lag(entries.div_ceil(100)), our).await;
-        raws.push(raw?);
-        ours.push(our?);
-        progress.inc(1);
-    }
-    for (who, all) in [("RAW", raws), ("georepl", ours)] {
-        for (index, percentile) in ["p50", "p99"].into_iter().enumerate() {
-            let value = spread(all.iter().map(|lags| lags[index]));
-            figures.push(Figure {
-                what: format!("lag {percentile}, {who}"),
-                unit: Unit::Nanoseconds,
-                value,
+
+    fn add_figures<T>(
+        &mut self,
+        name: &str,
+        unit: Unit,
+        results: &[Vec<T>],
+        value_of: impl Fn(&T) -> f64,
+    ) {
+        for (contender, all) in self.contenders.iter().zip(results) {
+            let what = format!("{name}, {}", contender.name());
+            self.report.figures.push(Figure {
+                what,
+                unit,
+                value: spread(all.iter().map(&value_of)),
             });
         }
     }
-    progress.finish_and_clear();
-    Ok(Report { bench: "peer", rounds, limits, rows, figures }.print(json)?)
 }
 
-async fn transfer(
-    case: Case,
-    tls: Option<&Path>,
-    payloads: &[Bytes],
-    entries: u64,
-) -> Result<Transfer, Failed> {
-    let receiver = Receiver::spawn(Task::Store, entries, tls)?;
-    let address =
-        if case == Case::Link { proxy::start(receiver.address)? } else { receiver.address };
-    let (sender, frames) = (Sender::connect(address, tls).await?, composed(payloads));
-    let published = if case == Case::Live { 0 } else { entries };
-    publish(&sender.topic, &frames, 0..published).await?;
-    let acknowledged = async |count| {
-        while sender.cursor.mark_delete_offset().get() < count {
-            tokio::time::sleep(Duration::from_millis(1)).await;
+impl Contender<'_> {
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Raw => "RAW",
+            Self::Georepl(None) => "georepl",
+            Self::Georepl(Some(_)) => "georepl with TLS",
         }
-        Instant::now()
-    };
-    let work = async {
-        sender.replicator.start();
-        let (live, half) = tokio::join!(
-            publish(&sender.topic, &frames, published..entries),
-            acknowledged(entries / 2)
-        );
-        live?;
-        sender.replicator.drained().await?;
-        Ok::<_, Failed>(half.elapsed())
-    };
-    let (second_half, sample) = measure(entries, work).await;
-    let transfer = receiver.add_cpu(sample, second_half?)?;
-    sender.close().await?;
-    receiver.finish()?;
-    Ok(transfer)
-}
-
-/// The median and the 99th percentile, in nanoseconds.
-async fn lag(tls: Option<&Path>, entries: u64) -> Result<Vec<f64>, Failed> {
-    let receiver = Receiver::spawn(Task::Tail, entries, tls)?;
-    let sender = Sender::connect(receiver.address, tls).await?;
-    sender.replicator.start();
-    let mut ticks = tokio::time::interval(LAG_INTERVAL);
-    for _ in 0..entries {
-        ticks.tick().await;
-        sender.topic.publish(compose(&MessageMetadata::default(), &stamped())).await?;
-    }
-    sender.replicator.drained().await?;
-    sender.close().await?;
-    receiver.finish()
-}
-
-impl Sender {
-    /// Connects, but does not start the replicator.
-    async fn connect(address: SocketAddr, tls: Option<&Path>) -> Result<Self, Failed> {
-        let scheme = if tls.is_some() { "georepl+tls" } else { "georepl" };
-        let mut config = PeerConfig::new(format!("{scheme}://{address}"));
-        config.tls = tls.map(receiver::tls);
-        let remote = Arc::new(PeerRemote::new(config)?);
-        remote.name("west").await?;
-        let region = region("west", &Storage::Memory, Copies::Three).await?;
-        let topic = region.topic(&lane_name(0)).await.map_err(|error| error.to_string())?;
-        let cursor =
-            ManagedCursor::open(topic.ledger(), "pulsar.repl.east", StartAt::Earliest).await?;
-        let config = replicator_config(lane_name(0), None);
-        let replicator = Replicator::new(config, cursor.clone(), remote).await?;
-        Ok(Self { topic, cursor, replicator, region })
-    }
-
-    async fn close(self) -> Result<(), Failed> {
-        assert_eq!(self.replicator.shutdown(Duration::from_secs(10)).await.backlog, 0);
-        Ok(self.region.close().await?)
     }
 }

@@ -8,7 +8,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use georepl_benches::{Failed, measure};
 
-use crate::receiver::{Receiver, Task, stamped};
+use crate::receiver::{Load, Receiver, Task, stamped};
 use crate::{LAG_INTERVAL, PAYLOAD_BYTES, Transfer, proxy};
 
 pub(crate) async fn transfer(
@@ -16,7 +16,7 @@ pub(crate) async fn transfer(
     payloads: &[Bytes],
     entries: u64,
 ) -> Result<Transfer, Failed> {
-    let receiver = Receiver::spawn(Task::RawStore, entries, None)?;
+    let receiver = Receiver::spawn(Task::RawStore, Load::one_topic(entries), None)?;
     let address = if long_link { proxy::start(receiver.address)? } else { receiver.address };
     let (stream, block) = (TcpStream::connect(address)?, payloads.concat());
     stream.set_nodelay(true)?;
@@ -45,14 +45,14 @@ pub(crate) async fn transfer(
         })
     };
     let (second_half, sample) = measure(entries, work).await;
-    let transfer = receiver.add_cpu(sample, second_half?)?;
+    let transfer = receiver.transfer(sample, second_half?)?;
     drop(stream);
     receiver.finish()?;
     Ok(transfer)
 }
 
 pub(crate) async fn lag(entries: u64) -> Result<Vec<f64>, Failed> {
-    let receiver = Receiver::spawn(Task::RawTail, entries, None)?;
+    let receiver = Receiver::spawn(Task::RawTail, Load::one_topic(entries), None)?;
     let mut stream = TcpStream::connect(receiver.address)?;
     stream.set_nodelay(true)?;
     let mut ticks = tokio::time::interval(LAG_INTERVAL);
