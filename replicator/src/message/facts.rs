@@ -355,16 +355,16 @@ impl<'a> Facts<'a> {
         })
     }
 
-    fn fields(&self) -> impl Iterator<Item = Field<'a>> {
+    pub(super) fn fields(&self) -> impl Iterator<Item = Field<'a>> {
         Fields(self.frame.metadata_bytes())
             .map(|field| field.expect("the scan went through all fields"))
     }
 }
 
 /// One field as it stands in the metadata.
-struct Field<'a> {
-    number: u32,
-    value: Value<'a>,
+pub(super) struct Field<'a> {
+    pub(super) number: u32,
+    pub(super) value: Value<'a>,
     /// Tag and value.
     encoded: &'a [u8],
 }
@@ -382,7 +382,7 @@ impl Field<'_> {
     }
 }
 
-enum Value<'a> {
+pub(super) enum Value<'a> {
     Varint(u64),
     Bytes(&'a [u8]),
     /// Eight or four bytes; Pulsar's metadata has none, a later one may.
@@ -391,7 +391,7 @@ enum Value<'a> {
 
 /// Small, so that a field is read in registers.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
-enum NoField {
+pub(super) enum NoField {
     #[error("a field number is 0 or too high")]
     Number,
     #[error("a field has an unknown wire type")]
@@ -403,7 +403,7 @@ enum NoField {
 }
 
 /// The fields of a protobuf message. Ends after the first error.
-struct Fields<'a>(&'a [u8]);
+pub(super) struct Fields<'a>(pub(super) &'a [u8]);
 
 impl<'a> Iterator for Fields<'a> {
     type Item = Result<Field<'a>, NoField>;
@@ -465,7 +465,7 @@ impl<'a> Fields<'a> {
 }
 
 #[cold]
-fn bad(reason: impl std::fmt::Display) -> FrameError {
+pub(super) fn bad(reason: impl std::fmt::Display) -> FrameError {
     undecodable("message metadata", reason)
 }
 
@@ -473,14 +473,19 @@ const TXN_COMMITTING: u64 = 20;
 const TXN_COMMIT: u64 = 21;
 const TXN_ABORT: u64 = 22;
 
-#[cfg(feature = "io")]
-const SEQUENCE_ID: u32 = 2;
-const PUBLISH_TIME: u32 = 3;
+pub(super) const PRODUCER_NAME: u32 = 1;
+pub(super) const SEQUENCE_ID: u32 = 2;
+pub(super) const PUBLISH_TIME: u32 = 3;
 pub(super) const PROPERTIES: u32 = 4;
 pub(super) const REPLICATED_FROM: u32 = 5;
+pub(super) const PARTITION_KEY: u32 = 6;
 const REPLICATE_TO: u32 = 7;
-const NUM_MESSAGES_IN_BATCH: u32 = 11;
+pub(super) const COMPRESSION: u32 = 8;
+pub(super) const NUM_MESSAGES_IN_BATCH: u32 = 11;
+pub(super) const EVENT_TIME: u32 = 12;
+pub(super) const ENCRYPTION_KEYS: u32 = 13;
 pub(super) const SCHEMA_VERSION: u32 = 16;
+pub(super) const PARTITION_KEY_B64_ENCODED: u32 = 17;
 const MARKER_TYPE: u32 = 20;
 const TXNID_LEAST_BITS: u32 = 22;
 const TXNID_MOST_BITS: u32 = 23;

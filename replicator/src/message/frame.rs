@@ -68,6 +68,11 @@ impl Frame {
         self.layout.verify(&self.bytes)
     }
 
+    /// As [`verify`](Self::verify), for a head whose payload is elsewhere.
+    pub(super) fn verify_with(&self, payload: &[u8]) -> Result<(), FrameError> {
+        self.layout.verify_with(&self.bytes, payload)
+    }
+
     /// What a replicator needs of the metadata, without decoding it.
     ///
     /// # Errors
@@ -158,13 +163,25 @@ pub(super) fn checksum_and_metadata(frame: &[u8]) -> Result<(Option<u32>, &[u8])
 
 /// Builds a frame with full control of Pulsar's metadata. Prefer [`Message::encode`](super::Message::encode).
 pub fn compose(metadata: &MessageMetadata, payload: &[u8]) -> Bytes {
-    let length = metadata.encoded_len();
-    let mut frame = BytesMut::with_capacity(HEADER_BYTES + length + payload.len());
+    let mut frame = BytesMut::with_capacity(HEADER_BYTES + metadata.encoded_len() + payload.len());
     begin_message(&mut frame);
     metadata.encode(&mut frame).expect("a BytesMut grows");
-    seal(&mut frame, crc32c::crc32c(payload), payload.len());
-    frame.put_slice(payload);
+    end_message(&mut frame, payload);
     frame.freeze()
+}
+
+/// Appends the payload to the metadata, and fills in what [`begin_message`] has written.
+pub(super) fn end_message(frame: &mut BytesMut, payload: &[u8]) {
+    put_size(frame);
+    frame.put_slice(payload);
+    // The copy has just brought the payload into the cache.
+    let checksum = crc32c::crc32c(&frame[CHECKSUM_END..]);
+    frame[CHECKSUM_START..CHECKSUM_END].copy_from_slice(&checksum.to_be_bytes());
+}
+
+fn put_size(head: &mut [u8]) {
+    let size = u32::try_from(head.len() - HEADER_BYTES).expect("metadata is bounded by LENGTH_MAX");
+    head[CHECKSUM_END..HEADER_BYTES].copy_from_slice(&size.to_be_bytes());
 }
 
 /// Writes what stands before the metadata; [`seal`] fills it in.
@@ -176,8 +193,7 @@ pub(super) fn begin_message(frame: &mut BytesMut) {
 
 /// Puts the metadata's size and the checksum into `head`, which is all of a frame but its payload, by the payload's own CRC32C.
 pub(super) fn seal(head: &mut [u8], payload: u32, payload_bytes: usize) {
-    let size = u32::try_from(head.len() - HEADER_BYTES).expect("metadata is bounded by LENGTH_MAX");
-    head[CHECKSUM_END..HEADER_BYTES].copy_from_slice(&size.to_be_bytes());
+    put_size(head);
     let checksum = joined(crc32c::crc32c(&head[CHECKSUM_END..]), payload, payload_bytes);
     head[CHECKSUM_START..CHECKSUM_END].copy_from_slice(&checksum.to_be_bytes());
 }
@@ -222,8 +238,16 @@ impl Layout {
     }
 
     fn verify(&self, frame: &[u8]) -> Result<(), FrameError> {
+        self.verify_with(frame, &[])
+    }
+
+    #[inline]
+    fn verify_with(&self, start: &[u8], rest: &[u8]) -> Result<(), FrameError> {
         let Some(stored) = self.checksum else { return Ok(()) };
-        let computed = crc32c::crc32c(&frame[self.covered..]);
+        let mut computed = crc32c::crc32c(&start[self.covered..]);
+        if !rest.is_empty() {
+            computed = crc32c::crc32c_append(computed, rest);
+        }
         if stored == computed {
             Ok(())
         } else {

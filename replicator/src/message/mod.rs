@@ -31,9 +31,9 @@ pub use frame::FrameError;
 #[cfg(feature = "io")]
 pub(crate) use metadata::OriginTag;
 pub use metadata::{Property, SOURCE_POSITION_PROPERTY};
-#[cfg(feature = "io")]
-pub(crate) use plain::unix_time_ms;
 pub use plain::{DecodeError, Message};
+#[cfg(feature = "io")]
+pub(crate) use plain::{decode, encode, unix_time_ms};
 #[cfg(feature = "io")]
 pub(crate) use splice::{with_attached_schema, with_local_schema, without_schema_version};
 

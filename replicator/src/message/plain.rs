@@ -1,13 +1,14 @@
 //! Messages as an application sees them, without Pulsar's framing.
 
+pub(crate) mod decode;
+pub(crate) mod encode;
+
 use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use base64::prelude::{BASE64_STANDARD, Engine};
-use bytes::{Buf, Bytes};
+use bytes::{Bytes, BytesMut};
 
-use super::frame::{Frame, FrameError, compose, undecodable};
-use super::metadata::{MessageMetadata, Property, SOURCE_POSITION_PROPERTY};
+use super::frame::FrameError;
 
 /// A payload with an optional key and properties.
 ///
@@ -26,7 +27,8 @@ pub struct Message {
     pub key: Option<Bytes>,
     /// The application's properties.
     pub properties: BTreeMap<String, String>,
-    /// The payload.
+    /// The payload. That of a replicated message shares a buffer of up to 256 KiB with its neighbours, so copy it to keep
+    /// only a few of them.
     pub payload: Bytes,
     /// When it was first published, in milliseconds since 1970. Lag metrics and TTLs use it.
     pub publish_time_ms: u64,
@@ -46,23 +48,6 @@ pub enum DecodeError {
     /// The payload is compressed, encrypted or chunked.
     #[error("the message is {0}; read it with a Pulsar client, or turn that off in its producer")]
     Unsupported(&'static str),
-}
-
-/// Pulsar's header of one message in a batch.
-#[derive(prost::Message)]
-struct BatchHeader {
-    #[prost(message, repeated, tag = "1")]
-    properties: Vec<Property>,
-    #[prost(string, optional, tag = "2")]
-    key: Option<String>,
-    #[prost(uint32, required, tag = "3")]
-    payload_size: u32,
-    #[prost(bool, tag = "4")]
-    compacted_out: bool,
-    #[prost(uint64, optional, tag = "5")]
-    event_time: Option<u64>,
-    #[prost(bool, tag = "6")]
-    key_is_base64: bool,
 }
 
 impl Message {
@@ -91,103 +76,21 @@ impl Message {
 
     /// The message as a Pulsar frame. Equal arguments give equal bytes, also in later versions.
     pub fn encode(&self, producer: &str, sequence_id: u64) -> Bytes {
-        let (partition_key, partition_key_b64_encoded) = match self.key.as_deref() {
-            None => (None, None),
-            Some(key) => match std::str::from_utf8(key) {
-                Ok(text) => (Some(text.to_owned()), None),
-                Err(_) => (Some(BASE64_STANDARD.encode(key)), Some(true)),
-            },
-        };
-        let properties = self.properties.clone().into_iter();
-        let metadata = MessageMetadata {
-            producer_name: producer.to_owned(),
-            sequence_id,
-            publish_time: self.publish_time_ms,
-            properties: properties.map(|(key, value)| Property { key, value }).collect(),
-            replicated_from: self.origin.clone(),
-            partition_key,
-            partition_key_b64_encoded,
-            event_time: self.event_time_ms,
-            ..MessageMetadata::default()
-        };
-        compose(&metadata, &self.payload)
+        let mut frame = BytesMut::with_capacity(encode::bytes_max(self, producer));
+        encode::write(self, producer, sequence_id, &mut frame);
+        frame.freeze()
     }
 
     /// Verifies a stored entry and returns its messages: several for a batch, and none for a broker's marker. The
-    /// property [`SOURCE_POSITION_PROPERTY`] is left out.
+    /// property [`SOURCE_POSITION_PROPERTY`](super::SOURCE_POSITION_PROPERTY) is left out.
     ///
     /// # Errors
     /// [`DecodeError`].
     pub fn decode(entry: Bytes) -> Result<Vec<Self>, DecodeError> {
-        let frame = Frame::parse(entry)?;
-        frame.verify()?;
-        let metadata = frame.metadata()?;
-        if frame.facts()?.marker().is_some() {
-            return Ok(Vec::new());
-        }
-        let unsupported = [
-            (!metadata.encryption_keys.is_empty(), "encrypted"),
-            (metadata.compression.unwrap_or(0) != 0, "compressed"),
-            (metadata.num_chunks_from_msg.unwrap_or(0) > 1, "chunked"),
-        ];
-        if let Some((_, what)) = unsupported.into_iter().find(|(applies, _)| *applies) {
-            return Err(DecodeError::Unsupported(what));
-        }
-        let message = |header: BatchHeader, payload| {
-            Ok(Self {
-                key: header.key.map(|key| decode_key(key, header.key_is_base64)).transpose()?,
-                properties: (header.properties.into_iter())
-                    .filter(|property| property.key != SOURCE_POSITION_PROPERTY)
-                    .map(|property| (property.key, property.value))
-                    .collect(),
-                payload,
-                publish_time_ms: metadata.publish_time,
-                event_time_ms: header.event_time,
-                origin: metadata.replicated_from.clone(),
-            })
-        };
-        let mut rest = frame.payload();
-        let Some(count) = metadata.num_messages_in_batch else {
-            let header = BatchHeader {
-                properties: metadata.properties,
-                key: metadata.partition_key,
-                event_time: metadata.event_time,
-                key_is_base64: metadata.partition_key_b64_encoded == Some(true),
-                ..BatchHeader::default()
-            };
-            return message(header, rest).map(|message| vec![message]);
-        };
-        let mut messages = Vec::new();
-        for _ in 0..count {
-            let size = take(&mut rest, 4)?.get_u32();
-            let header: BatchHeader = prost::Message::decode(take(&mut rest, size)?)
-                .map_err(|error| undecodable("batch header", error))?;
-            let payload = take(&mut rest, header.payload_size)?;
-            if !header.compacted_out {
-                messages.push(message(header, payload)?);
-            }
-        }
-        if !rest.is_empty() {
-            let reason = format!("{} bytes follow its {count} messages", rest.len());
-            return Err(undecodable("batch", reason).into());
-        }
+        let mut messages = Vec::with_capacity(1);
+        decode::whole(entry, &mut messages)?;
         Ok(messages)
     }
-}
-
-fn decode_key(key: String, is_base64: bool) -> Result<Bytes, FrameError> {
-    match is_base64 {
-        true => BASE64_STANDARD.decode(key).map(Bytes::from).map_err(|e| undecodable("key", e)),
-        false => Ok(key.into()),
-    }
-}
-
-fn take(batch: &mut Bytes, needed: u32) -> Result<Bytes, FrameError> {
-    let (needed, available) = (needed as usize, batch.len());
-    if needed > available {
-        return Err(FrameError::Truncated { part: "batch", needed, available });
-    }
-    Ok(batch.split_to(needed))
 }
 
 /// Milliseconds since 1970.
@@ -202,7 +105,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::message::Splicer;
+    use crate::message::{Frame, MessageMetadata, Property, Splicer, compose};
 
     proptest! {
         #[test]
@@ -219,8 +122,41 @@ mod tests {
             let frame = Frame::parse(message.encode("p", 1)).unwrap();
             let position: Position = "1:2".parse().unwrap();
             let sent = Splicer::new("west").splice(&frame.facts().unwrap(), position);
-            let received = Message::decode([sent.head, sent.payload].concat().into()).unwrap();
-            prop_assert_eq!(received, [Message { origin: Some("west".into()), ..message }]);
+            let whole = Bytes::from([sent.head.clone(), sent.payload].concat());
+            let expected = [Message { origin: Some("west".into()), ..message }];
+            prop_assert_eq!(&Message::decode(whole.clone()).unwrap(), &expected);
+            // A sender may cut the frame anywhere.
+            for cut in [0, 7, sent.head.len(), whole.len()] {
+                let mut received = Vec::new();
+                decode::pieces(&whole.slice(..cut), &whole.slice(cut..), &mut received).unwrap();
+                prop_assert_eq!(&received, &expected);
+            }
+        }
+
+        #[test]
+        fn encoding_equals_that_of_the_metadata_record(
+            key in proptest::option::of(".{0,200}"),
+            properties in btree_map(".{0,200}", ".{0,200}", 0..3),
+            origin in proptest::option::of(".{0,8}"),
+            numbers: (u64, u64, Option<u64>),
+        ) {
+            let (sequence_id, publish_time, event_time) = numbers;
+            let property = |(key, value)| Property { key, value };
+            let metadata = MessageMetadata {
+                producer_name: "p".into(),
+                sequence_id,
+                publish_time,
+                properties: properties.clone().into_iter().map(property).collect(),
+                replicated_from: origin.clone(),
+                partition_key: key.clone(),
+                event_time,
+                ..MessageMetadata::default()
+            };
+            let (key, message) = (key.map(Bytes::from), Message::new("x", publish_time));
+            let message = Message { key, properties, event_time_ms: event_time, origin, ..message };
+            let frame = message.encode("p", sequence_id);
+            prop_assert!(frame.len() <= encode::bytes_max(&message, "p"));
+            prop_assert_eq!(frame, compose(&metadata, b"x"));
         }
 
         #[test]
@@ -230,6 +166,14 @@ mod tests {
             let frame = compose(&metadata, &[&size.to_be_bytes()[..], &tail].concat());
             prop_assert!(Message::decode(frame).is_err());
         }
+    }
+
+    #[test]
+    fn damaged_payload_beside_its_head_is_refused() {
+        let frame = Message::new("hi", 3).encode("p", 1);
+        let decoded =
+            decode::pieces(&frame.slice(..frame.len() - 2), &"ho".into(), &mut Vec::new());
+        assert!(matches!(decoded, Err(DecodeError::Frame(FrameError::ChecksumMismatch { .. }))));
     }
 
     /// A remote stores the checksum of these bytes, so changing them would block every plain log after an upgrade.

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use crate::failback::Properties;
 use crate::failback::received::Received;
-use crate::message::{DecodeError, Message, Spliced};
+use crate::message::{DecodeError, Message, Spliced, decode};
 use crate::session::{
     Incarnation, Irregularities, OpenError, Outgoing, Receipt, Revision, SessionId, Source,
     Watermark,
@@ -236,7 +236,9 @@ impl Prepared {
     /// # Errors
     /// [`DecodeError`]. Report it with [`Receipt::Refused`].
     pub fn messages(&self) -> Result<Vec<Message>, DecodeError> {
-        Message::decode([&self.head[..], &self.payload].concat().into())
+        let mut messages = Vec::with_capacity(1);
+        decode::pieces(&self.head, &self.payload, &mut messages)?;
+        Ok(messages)
     }
 
     /// The frame's size in bytes.

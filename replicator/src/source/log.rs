@@ -5,11 +5,11 @@ use std::ops::Range;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use tokio::sync::watch;
 
 use crate::callback;
-use crate::message::Message;
+use crate::message::{Message, encode};
 
 /// An append-only log whose messages have ascending indexes. A [`LogCursor`](super::LogCursor) makes it a source.
 /// See the [example](super#example).
@@ -72,9 +72,24 @@ const PRODUCER: &str = "georepl-log";
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
 /// The factor by which a search widens its range while it finds no message.
 const WIDENING: u64 = 4;
+/// A stalled replicator keeps one entry, and with it this much.
+const SHARED_BYTES_MAX: usize = 32 << 10;
 
 pub(super) fn encode(index: u64, message: &Message) -> Bytes {
     message.encode(PRODUCER, index)
+}
+
+/// As [`encode`] for each message. Neighbouring frames share an allocation.
+pub(super) fn encode_all(messages: &[(u64, Message)]) -> impl Iterator<Item = (u64, Bytes)> {
+    let mut buffer = BytesMut::new();
+    messages.iter().zip((1..=messages.len()).rev()).map(move |((index, message), left)| {
+        let bytes = encode::bytes_max(message, PRODUCER);
+        if buffer.capacity() < bytes {
+            buffer = BytesMut::with_capacity(bytes * left.min(SHARED_BYTES_MAX / bytes).max(1));
+        }
+        encode::write(message, PRODUCER, *index, &mut buffer);
+        (*index, buffer.split().freeze())
+    })
 }
 
 pub(super) fn start(log: &dyn Log) -> io::Result<u64> {

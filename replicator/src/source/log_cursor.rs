@@ -471,8 +471,7 @@ impl Fetch {
         let messages =
             found.messages.map_err(|it| ReadFailed { message: it.to_string().into(), lost })?;
         let (mut entries, mut bytes) = (Vec::with_capacity(messages.len()), 0);
-        for (number, (index, message)) in (0..self.count).zip(messages) {
-            let payload = encode(index, &message);
+        for (number, (index, payload)) in (0..self.count).zip(log::encode_all(&messages)) {
             bytes += payload.len() as u64;
             if bytes > self.max_bytes && !entries.is_empty() {
                 break;

@@ -48,8 +48,8 @@ struct EmbeddedSession {
 }
 
 impl RemoteSession for EmbeddedSession {
-    fn submit(&mut self, batch: Vec<Outgoing<Prepared>>) {
-        self.inbox.extend(batch);
+    fn submit(&mut self, mut batch: Vec<Outgoing<Prepared>>) {
+        self.inbox.append(&mut batch);
     }
 }
 

@@ -9,6 +9,8 @@ use futures::future::BoxFuture;
 use super::mark::Mark;
 use super::recovery::{Checkpoint, Sender};
 use super::store::{Decoded, Record, Store};
+use crate::message::Message;
+use crate::session::Watermark;
 use crate::source::{AppendLog, BatchLimit, Logs, TopicLog};
 use crate::{callback, checkpoint};
 
@@ -76,34 +78,23 @@ impl Store for AppendStore {
             && state.is_current().await?)
     }
 
-    fn prepare(&self, cluster: &str, entry: &mut Decoded) {
-        let count = entry.messages.len();
-        for (number, message) in (1..).zip(&mut entry.messages) {
-            let mark = Mark { entry: entry.watermark, number, count };
-            mark.add_to(message, cluster);
+    fn prepare(&self, cluster: &str, entry: Watermark, messages: &mut [Message]) -> usize {
+        let count = messages.len();
+        for (number, message) in (1..).zip(messages) {
+            Mark { entry, number, count }.add_to(message, cluster);
         }
-        if count > 1
-            && let Some(sender) =
-                self.open.as_ref().and_then(|open| open.state.checkpoint.senders.get(cluster))
-        {
-            entry.messages.drain(..sender.stored_part_of(entry.watermark).min(count));
-        }
+        let open = self.open.as_ref().filter(|_| count > 1);
+        let sender = open.and_then(|open| open.state.checkpoint.senders.get(cluster));
+        sender.map_or(0, |sender| sender.stored_part_of(entry).min(count))
     }
 
     fn batch_limit(&self) -> io::Result<BatchLimit> {
         self.open.as_ref().map_or_else(|| Ok(BatchLimit::default()), Open::batch_limit)
     }
 
-    async fn append(
-        &mut self,
-        cluster: &str,
-        entries: Vec<Decoded>,
-        record: Record,
-    ) -> io::Result<()> {
+    async fn append(&mut self, cluster: &str, entries: Decoded, record: Record) -> io::Result<()> {
         let mut open = self.take_open()?;
-        // No mark shows an entry without messages, such as a marker of Pulsar.
-        let needs_checkpoint = entries.last().is_some_and(|entry| entry.messages.is_empty());
-        let mut rest = Vec::from_iter(entries.into_iter().flat_map(|entry| entry.messages));
+        let Decoded { messages: mut rest, ends_without_message } = entries;
         // Only a batched entry of Pulsar that exceeds the limit needs several appends.
         while !rest.is_empty() {
             let later = rest.split_off(open.batch_limit()?.count_fitting(&rest).max(1));
@@ -114,7 +105,8 @@ impl Store for AppendStore {
             open.state.sender(cluster).set_last_copy(index, mark.expect("`prepare` adds a mark"));
         }
         open.state.sender(cluster).record = record;
-        if needs_checkpoint {
+        // No mark shows such an entry.
+        if ends_without_message {
             open.state.store(true).await?;
         }
         self.open = Some(open);

@@ -4,8 +4,6 @@
 //! `:NUMBER/COUNT` follows, counted from 1. If a cluster other than the message's origin has forwarded it, `@CLUSTER` ends
 //! the value.
 
-use std::fmt;
-
 use georepl_cursor::Position;
 use georepl_storage::{EntryId, LedgerId};
 
@@ -13,6 +11,7 @@ use crate::message::Message;
 use crate::session::{Incarnation, Watermark};
 
 pub(crate) const MARK_PROPERTY: &str = "georepl.source";
+const USUAL_BYTES: usize = 40;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Mark {
@@ -31,10 +30,10 @@ impl Mark {
 
     /// Marks a message that `cluster` has sent.
     pub(super) fn add_to(self, message: &mut Message, cluster: &str) {
-        let value = match message.origin.get_or_insert_with(|| cluster.into()) {
-            origin if origin == cluster => self.to_string(),
-            _ => format!("{self}@{cluster}"),
-        };
+        let mut value = self.text();
+        if message.origin.get_or_insert_with(|| cluster.into()) != cluster {
+            value.extend(["@", cluster]);
+        }
         message.properties.insert(MARK_PROPERTY.into(), value);
     }
 
@@ -56,16 +55,22 @@ impl Mark {
     pub(super) const fn completes_entry(self) -> bool {
         self.number == self.count
     }
-}
 
-impl fmt::Display for Mark {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    /// Without `format!`, which would take a tenth of the time that a receiver has for a message.
+    pub(super) fn text(self) -> String {
         let Watermark { incarnation, position, checksum } = self.entry;
-        write!(f, "{}:{position}:{checksum:x}", incarnation.0)?;
-        if self.count > 1 {
-            write!(f, ":{}/{}", self.number, self.count)?;
+        let (mut text, mut decimal) = (String::with_capacity(USUAL_BYTES), itoa::Buffer::new());
+        for number in [incarnation.0, position.ledger.get(), position.entry.get()] {
+            text.push_str(decimal.format(number));
+            text.push(':');
         }
-        Ok(())
+        for digit in (0..=checksum.checked_ilog(16).unwrap_or(0)).rev() {
+            text.extend(char::from_digit((checksum >> (4 * digit)) & 15, 16));
+        }
+        if self.count > 1 {
+            text.push_str(&format!(":{}/{}", self.number, self.count));
+        }
+        text
     }
 }
 
@@ -91,7 +96,11 @@ mod tests {
         let entry = Watermark { incarnation: Incarnation(2), position, checksum: 0xbeef };
         for (text, number, count) in [("2:7:41:beef", 1, 1), ("2:7:41:beef:3/5", 3, 5)] {
             let mark = Mark { entry, number, count };
-            assert_eq!((Mark::parse(text), &*mark.to_string()), (Some(mark), text));
+            assert_eq!((Mark::parse(text), &*mark.text()), (Some(mark), text));
+        }
+        for checksum in [0, 15, 16, u32::MAX] {
+            let mark = Mark { entry: Watermark { checksum, ..entry }, number: 1, count: 1 };
+            assert_eq!(mark.text(), format!("2:7:41:{checksum:x}"));
         }
         for text in ["", "2:7:41", "2:7:x:beef", "2:7:41:beef:3", "2:7:41:beef:3/5:1"] {
             assert_eq!(Mark::parse(text), None, "{text}");

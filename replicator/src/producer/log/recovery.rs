@@ -79,7 +79,7 @@ impl Checkpoint {
 
 impl Sender {
     pub(super) fn set_last_copy(&mut self, index: u64, mark: Mark) {
-        self.last_copy = Some(LastCopy { index, mark: mark.to_string() });
+        self.last_copy = Some(LastCopy { index, mark: mark.text() });
     }
 
     /// How many messages of `entry` a torn append has stored.

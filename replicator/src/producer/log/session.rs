@@ -7,7 +7,7 @@ use georepl_cursor::Position;
 use georepl_storage::Mailbox;
 
 use super::store::{Decoded, Record, Store};
-use crate::message::DecodeError;
+use crate::message::{DecodeError, Message, decode};
 use crate::producer::remote::{Prepared, RemoteSession, SessionEvents};
 use crate::producer::target::Verdict;
 use crate::session::{Outgoing, Receipt, Refusal, Watermark};
@@ -33,7 +33,7 @@ pub(super) struct Session {
 struct Batch {
     receipts: Vec<Receipt>,
     /// The entries whose receipt is `Published`.
-    entries: Vec<Decoded>,
+    entries: Decoded,
     record: Record,
 }
 
@@ -73,10 +73,12 @@ impl Session {
             return Err(io::Error::other("the topic was deleted, restored or moved"));
         }
         let Batch { mut receipts, entries, record } = self.decide(store, sends)?;
-        let Some(first) = entries.first().map(|entry| entry.watermark.position) else {
-            return Ok(receipts);
+        let position = |receipt: &Receipt| match receipt {
+            Receipt::Published(position) => Some(*position),
+            _ => None,
         };
-        let count = entries.len();
+        let Some(first) = receipts.iter().find_map(position) else { return Ok(receipts) };
+        let count = receipts.iter().filter_map(position).count();
         let error = match store.append(&self.cluster, entries, record).await {
             Ok(()) => {
                 self.record = record;
@@ -88,10 +90,6 @@ impl Session {
         };
         // A refusal says that the entry is not stored, and only the storage can confirm that.
         let stored = store.load(&self.cluster).await?;
-        let position = |receipt: &Receipt| match receipt {
-            Receipt::Published(position) => Some(*position),
-            _ => None,
-        };
         if stored != self.record {
             let last = stored.watermark().map(|watermark| watermark.position);
             let is_prefix = stored == self.record.with_watermark(stored.watermark());
@@ -113,29 +111,32 @@ impl Session {
     /// Decides on at least one of `sends`, and on as many as fit one append.
     fn decide(&self, store: &dyn Store, sends: &[Outgoing<Prepared>]) -> io::Result<Batch> {
         let (mut target, mut space) = (self.record.open_target(), Some(store.batch_limit()?));
-        let (mut receipts, mut entries) = (Vec::new(), Vec::new());
+        let (mut receipts, mut entries, mut count) = (Vec::new(), Decoded::default(), 0);
         for send in sends {
             let Outgoing { previous, position, ref entry } = *send;
-            let decoded = match self.decode(store, send) {
-                Ok(decoded) => decoded,
-                Err(error) => {
-                    receipts.push(refused(position, &error));
-                    continue;
-                }
-            };
-            let left = space.and_then(|space| space.after(&decoded.messages));
-            if !entries.is_empty() && (left.is_none() || entries.len() >= self.entries_max) {
+            let messages = &mut entries.messages;
+            let start = messages.len();
+            if let Err(error) = self.decode(store, send, messages) {
+                messages.truncate(start);
+                receipts.push(refused(position, &error));
+                continue;
+            }
+            let left = space.and_then(|space| space.after(&messages[start..]));
+            if count > 0 && (left.is_none() || count >= self.entries_max) {
+                messages.truncate(start);
                 break;
             }
             let verdict = target.offer(self.record.session(), previous, position, entry.checksum);
+            if verdict == Verdict::Take {
+                // If the append fails, this target is discarded.
+                target.durable(1);
+                (count, space) = (count + 1, left);
+                entries.ends_without_message = messages.len() == start;
+            } else {
+                messages.truncate(start);
+            }
             receipts.push(match verdict {
-                Verdict::Take => {
-                    // If the append fails, this target is discarded.
-                    target.durable(1);
-                    entries.push(decoded);
-                    space = left;
-                    Receipt::Published(position)
-                }
+                Verdict::Take => Receipt::Published(position),
                 Verdict::Duplicate | Verdict::InProgress => Receipt::Duplicate(position),
                 Verdict::Gap | Verdict::Stale => Receipt::Gap(position),
             });
@@ -143,15 +144,21 @@ impl Session {
         Ok(Batch { receipts, entries, record: Record::of(&target) })
     }
 
-    fn decode(&self, store: &dyn Store, send: &Outgoing<Prepared>) -> Result<Decoded, DecodeError> {
-        let watermark = Watermark {
-            incarnation: self.record.incarnation(),
-            position: send.position,
-            checksum: send.entry.checksum,
-        };
-        let mut decoded = Decoded { watermark, messages: send.entry.messages()? };
-        store.prepare(&self.cluster, &mut decoded);
-        Ok(decoded)
+    /// Appends the messages that the storage needs of an entry.
+    fn decode(
+        &self,
+        store: &dyn Store,
+        Outgoing { position, entry, .. }: &Outgoing<Prepared>,
+        messages: &mut Vec<Message>,
+    ) -> Result<(), DecodeError> {
+        let (start, incarnation) = (messages.len(), self.record.incarnation());
+        decode::pieces(&entry.head, &entry.payload, messages)?;
+        let watermark = Watermark { incarnation, position: *position, checksum: entry.checksum };
+        let stored = store.prepare(&self.cluster, watermark, &mut messages[start..]);
+        if stored > 0 {
+            messages.drain(start..start + stored);
+        }
+        Ok(())
     }
 }
 

@@ -24,18 +24,15 @@ pub(super) trait Store: Send + Sync {
     /// Whether the storage still has `record`. A deletion, a restore or another node may have replaced it.
     async fn has(&mut self, cluster: &str, record: Record) -> io::Result<bool>;
 
-    /// Turns an entry's messages into those that an append stores.
-    fn prepare(&self, _cluster: &str, _entry: &mut Decoded) {}
+    /// Turns an entry's messages into those that an append stores. Returns how many of the first are stored already.
+    fn prepare(&self, _cluster: &str, _entry: Watermark, _messages: &mut [Message]) -> usize {
+        0
+    }
 
     fn batch_limit(&self) -> io::Result<BatchLimit>;
 
     /// Durably stores the entries, which lead to `record`. After an error, [`load`](Self::load) tells what was stored.
-    async fn append(
-        &mut self,
-        cluster: &str,
-        entries: Vec<Decoded>,
-        record: Record,
-    ) -> io::Result<()>;
+    async fn append(&mut self, cluster: &str, entries: Decoded, record: Record) -> io::Result<()>;
 
     /// False if every session needs another handshake, because the storage has changed or a write has failed.
     fn is_loaded(&self) -> bool {
@@ -58,11 +55,12 @@ pub(super) trait Store: Send + Sync {
     }
 }
 
-/// An entry of the source.
+/// Consecutive entries of the source.
+#[derive(Default)]
 pub(super) struct Decoded {
-    /// The watermark once all its messages are stored.
-    pub(super) watermark: Watermark,
     pub(super) messages: Vec<Message>,
+    /// The last entry has none of them, as a marker of Pulsar.
+    pub(super) ends_without_message: bool,
 }
 
 /// The stored form of a [`Target`].

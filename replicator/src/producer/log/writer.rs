@@ -72,7 +72,7 @@ impl Store for WriterStore {
     }
 
     async fn begin(&mut self, cluster: &str, record: Record) -> io::Result<()> {
-        self.append(cluster, Vec::new(), record).await
+        self.append(cluster, Decoded::default(), record).await
     }
 
     async fn has(&mut self, cluster: &str, record: Record) -> io::Result<bool> {
@@ -83,15 +83,9 @@ impl Store for WriterStore {
         Ok(callback::call("LogWriter::batch_limit", || self.writer.batch_limit(&self.topic))?)
     }
 
-    async fn append(
-        &mut self,
-        cluster: &str,
-        entries: Vec<Decoded>,
-        record: Record,
-    ) -> io::Result<()> {
+    async fn append(&mut self, cluster: &str, entries: Decoded, record: Record) -> io::Result<()> {
         let source = self.source(cluster);
-        let messages = entries.into_iter().flat_map(|entry| entry.messages).collect();
-        let append = || self.writer.append(&source, messages, checkpoint::encode(&record));
+        let append = || self.writer.append(&source, entries.messages, checkpoint::encode(&record));
         callback::run("LogWriter::append", append).await?
     }
 }
