@@ -219,7 +219,10 @@ async fn listener_stops_reading_from_a_client_that_ignores_the_buffer() {
         request(&requests, Message::Open(Open::new(&opening("stalled")))).await;
     // All of it fits the HTTP/2 window, and expands to five times the buffer.
     for _ in 0..100 {
-        writer.frame(wire::encode_entries(&entries(1, 200_000), Compression::Lz4)).await.unwrap();
+        writer
+            .frame(wire::encode_entries(&entries(1, 200_000), wire::Encoding::Lz4))
+            .await
+            .unwrap();
     }
     until(|| setup.fake.held.load(SeqCst) >= 4_000_000).await;
     while heartbeats.message(RESPONSE_BYTES_MAX).await.unwrap() != Message::Heartbeat(false) {}
@@ -286,7 +289,7 @@ async fn entry_above_the_frame_limit_is_refused_on_both_sides() {
     let (requests, _, _control) = setup.raw(1).await;
     let (_, (mut reader, mut writer)) =
         request(&requests, Message::Open(Open::new(&opening("large")))).await;
-    let frame = wire::encode_entries(&entries(1, 256 << 10), Compression::None);
+    let frame = wire::encode_entries(&entries(1, 256 << 10), wire::Encoding::Plain);
     writer.frame(frame.slice(..wire::HEADER_BYTES)).await.unwrap();
     let response = reader.message(RESPONSE_BYTES_MAX).await.unwrap();
     assert_says(response.into_error(), "exceeds the limit of 262144");

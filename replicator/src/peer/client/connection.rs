@@ -17,7 +17,7 @@ use crate::peer::error::PeerError;
 use crate::peer::heartbeat::{self, Flag, Monitored};
 use crate::peer::stream::{CHUNK_BYTES, HTTP_HEADER_BYTES_MAX, Reader, Writer};
 use crate::peer::tls;
-use crate::peer::wire::{Compression, Hello, Message, PATH, REQUEST_BYTES_MAX, VERSIONS, Welcome};
+use crate::peer::wire::{Encoding, Hello, Message, PATH, REQUEST_BYTES_MAX, VERSIONS, Welcome};
 use crate::producer::SessionEvents;
 
 /// The HTTP/2 windows for receipts and digests.
@@ -34,7 +34,7 @@ pub(super) struct Connection {
     pub(super) frame_bytes: usize,
     pub(super) lists_watermarks: bool,
     pub(super) stores_messages: bool,
-    pub(super) compression: Compression,
+    pub(super) encoding: Encoding,
     pub(super) buffer: Buffer,
     requests: SendRequest<Bytes>,
     state: Arc<State>,
@@ -118,7 +118,7 @@ impl Connection {
             frame_bytes: welcome.frame_bytes as usize,
             lists_watermarks: welcome.lists_watermarks,
             stores_messages: welcome.stores_messages,
-            compression: config.compression,
+            encoding: Encoding::negotiate(config.compression, &welcome),
             buffer: Buffer::new(welcome.buffer_bytes),
             requests,
             state,

@@ -86,7 +86,7 @@ impl Session {
     }
 
     async fn send(&self, writer: &mut Writer) -> Result<Infallible, PeerError> {
-        let Connection { buffer, compression, frame_bytes, .. } = &*self.connection;
+        let Connection { buffer, encoding, frame_bytes, .. } = &*self.connection;
         loop {
             let mut batch = Vec::new();
             self.unsent.recv_into(&mut batch).await.map_err(|_| PeerError::closed())?;
@@ -103,7 +103,7 @@ impl Session {
                 };
                 let space = buffer.reserve(cost).await;
                 self.in_flight.lock().push(entries, space);
-                writer.frame(wire::encode_entries(&rest[..entries], *compression)).await?;
+                writer.frame(wire::encode_entries(&rest[..entries], *encoding)).await?;
                 rest = &rest[entries..];
             }
         }

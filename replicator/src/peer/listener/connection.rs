@@ -164,6 +164,7 @@ impl Connection {
             buffer_bytes,
             lists_watermarks,
             stores_messages,
+            unpacks_entries: true,
         };
         self.writer.0.send_data(wire::encode_message(&Message::Welcome(welcome)), false)?;
         Ok(peer)

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{
-    Compression, Expected, HEADER_BYTES, Header, Hello, MESSAGE, Message, Open, Opened, Receipts,
+    Encoding, Expected, HEADER_BYTES, Header, Hello, MESSAGE, Message, Open, Opened, Receipts,
     VERSIONS, Welcome, cost, encode_entries, encode_message, position,
 };
 use crate::peer::error::PeerError;
@@ -22,7 +22,7 @@ pub fn decode(mut bytes: &[u8]) -> usize {
     while let Ok(frame) = next_frame(&mut bytes) {
         let encoded = match &frame {
             Frame::Message(message) => encode_message(message),
-            Frame::Entries(entries) => encode_entries(entries, Compression::Lz4),
+            Frame::Entries(entries) => encode_entries(entries, Encoding::Packed),
         };
         assert_eq!(next_frame(&mut &encoded[..]).as_ref(), Ok(&frame));
         match frame {
@@ -55,6 +55,7 @@ pub fn samples() -> Vec<Bytes> {
             buffer_bytes: 128 << 20,
             lists_watermarks: false,
             stores_messages: false,
+            unpacks_entries: false,
         }),
         Message::Heartbeat(true),
         Message::Refused("refused".into()),
@@ -74,7 +75,8 @@ pub fn samples() -> Vec<Bytes> {
         position,
         entry: entry.clone(),
     });
-    let entries = [Compression::None, Compression::Lz4].map(|how| encode_entries(&entries, how));
+    let entries =
+        [Encoding::Plain, Encoding::Lz4, Encoding::Packed].map(|how| encode_entries(&entries, how));
     messages.iter().map(encode_message).chain(entries).collect()
 }
 

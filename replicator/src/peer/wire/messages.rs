@@ -104,6 +104,9 @@ pub(in crate::peer) struct Welcome {
     /// Whether the digests in [`Message::Copies`] cover only the fields of a plain message.
     #[prost(bool, tag = "6")]
     pub(in crate::peer) stores_messages: bool,
+    /// Whether the listener knows packed frames.
+    #[prost(bool, tag = "7")]
+    pub(in crate::peer) unpacks_entries: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

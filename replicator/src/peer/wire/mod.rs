@@ -4,6 +4,7 @@
 //! frame:  kind u8 | body length u32 | decoded length u32 | entries u32 | body
 //! entry:  has previous u8 | previous 2 × u64 | position 2 × u64 | checksum u32 |
 //!         head length u32 | payload length u32 | head | payload
+//! packed: payloads' length u32 | all payloads | LZ4 block of all entries without their payloads
 //! ```
 
 #[doc(hidden)]
@@ -40,6 +41,7 @@ const ENTRY_OVERHEAD_BYTES: usize = 128;
 const MESSAGE: u8 = 0;
 const ENTRIES: u8 = 1;
 const LZ4_ENTRIES: u8 = 2;
+const PACKED_ENTRIES: u8 = 3;
 
 /// How a client compresses the entries that it sends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -50,6 +52,25 @@ pub enum Compression {
     None,
     /// LZ4, per frame. A frame that does not shrink is sent as it is.
     Lz4,
+}
+
+/// How the entries of a connection are written. A frame that does not shrink is always plain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Encoding {
+    Plain,
+    /// Compresses all but the payloads. That part is about 120 bytes, and nearly the same in each entry.
+    Packed,
+    Lz4,
+}
+
+impl Encoding {
+    pub(super) const fn negotiate(compression: Compression, welcome: &Welcome) -> Self {
+        match compression {
+            Compression::Lz4 => Self::Lz4,
+            Compression::None if welcome.unpacks_entries => Self::Packed,
+            Compression::None => Self::Plain,
+        }
+    }
 }
 
 /// The start of a frame, within the receiver's limits.
@@ -82,7 +103,7 @@ impl Header {
             (Expected::Entries(limit), ENTRIES) => {
                 (has_entries && body_bytes == decoded_bytes, limit)
             }
-            (Expected::Entries(limit), LZ4_ENTRIES) => {
+            (Expected::Entries(limit), LZ4_ENTRIES | PACKED_ENTRIES) => {
                 (has_entries && body_bytes < decoded_bytes, limit)
             }
             _ => return Err(PeerError::protocol(format_args!("unexpected frame of kind {kind}"))),
@@ -101,23 +122,31 @@ impl Header {
         self.decoded_bytes + self.entries * ENTRY_OVERHEAD_BYTES
     }
 
-    pub(super) fn decode_entries(&self, body: Bytes) -> Result<Vec<Outgoing<Prepared>>, PeerError> {
+    pub(super) fn decode_entries(
+        &self,
+        mut body: Bytes,
+    ) -> Result<Vec<Outgoing<Prepared>>, PeerError> {
         let invalid = || PeerError::protocol("the entries do not fit their frame");
-        let mut body = if self.kind == LZ4_ENTRIES {
-            let mut decoded = vec![0; self.decoded_bytes];
+        let mut payloads = None;
+        if self.kind == PACKED_ENTRIES {
+            let bytes = body.try_get_u32().ok().filter(|bytes| *bytes as usize <= body.len());
+            payloads = Some(body.split_to(bytes.ok_or_else(invalid)? as usize));
+        }
+        if self.kind != ENTRIES {
+            // The body is shorter than the decoded length, and so are its payloads.
+            let mut decoded = vec![0; self.decoded_bytes - payloads.as_ref().map_or(0, Bytes::len)];
             let written = lz4_flex::block::decompress_into(&body, &mut decoded);
-            if written.ok() != Some(self.decoded_bytes) {
+            if written.ok() != Some(decoded.len()) {
                 return Err(PeerError::protocol("invalid LZ4 data"));
             }
-            decoded.into()
-        } else {
-            body
-        };
+            body = decoded.into();
+        }
         let mut entries = Vec::with_capacity(self.entries);
         for _ in 0..self.entries {
-            entries.push(decode_entry(&mut body).ok_or_else(invalid)?);
+            entries.push(decode_entry(&mut body, payloads.as_mut()).ok_or_else(invalid)?);
         }
-        body.is_empty().then_some(entries).ok_or_else(invalid)
+        let is_complete = body.is_empty() && payloads.is_none_or(|rest| rest.is_empty());
+        is_complete.then_some(entries).ok_or_else(invalid)
     }
 
     /// An empty frame with capacity for the body.
@@ -149,24 +178,23 @@ pub(super) fn encode_message(message: &Message) -> Bytes {
     frame.freeze()
 }
 
-pub(super) fn encode_entries(entries: &[Outgoing<Prepared>], compression: Compression) -> Bytes {
+pub(super) fn encode_entries(entries: &[Outgoing<Prepared>], encoding: Encoding) -> Bytes {
     let bytes = entries.iter().map(encoded_bytes).sum();
     let header =
         Header { kind: ENTRIES, body_bytes: bytes, decoded_bytes: bytes, entries: entries.len() };
-    let mut frame = header.begin();
-    for Outgoing { previous, position, entry } in entries {
-        frame.put_u8(previous.is_some().into());
-        for position in [previous.unwrap_or(*position), *position] {
-            frame.put_u64(position.ledger.get());
-            frame.put_u64(position.entry.get());
-        }
-        frame.put_u32(entry.checksum);
-        frame.put_u32(length(entry.head.len()));
-        frame.put_u32(length(entry.payload.len()));
-        frame.put_slice(&entry.head);
-        frame.put_slice(&entry.payload);
+    // A single entry gains too little for the time that it would wait.
+    if encoding == Encoding::Packed
+        && entries.len() > 1
+        && let Some(frame) = pack(entries, header)
+    {
+        return frame;
     }
-    if compression == Compression::Lz4 {
+    let mut frame = header.begin();
+    for entry in entries {
+        put_without_payload(entry, &mut frame);
+        frame.extend_from_slice(&entry.entry.payload);
+    }
+    if encoding == Encoding::Lz4 {
         let body = lz4_flex::block::compress(&frame[HEADER_BYTES..]);
         if body.len() < bytes {
             frame = Header { kind: LZ4_ENTRIES, body_bytes: body.len(), ..header }.begin();
@@ -176,17 +204,55 @@ pub(super) fn encode_entries(entries: &[Outgoing<Prepared>], compression: Compre
     frame.freeze()
 }
 
-fn decode_entry(body: &mut Bytes) -> Option<Outgoing<Prepared>> {
+/// `None` if the frame would not be shorter than the `plain` one.
+fn pack(entries: &[Outgoing<Prepared>], plain: Header) -> Option<Bytes> {
+    let payloads = || entries.iter().map(|entry| &entry.entry.payload);
+    let payload_bytes: usize = payloads().map(Bytes::len).sum();
+    let mut rest = BytesMut::with_capacity(plain.decoded_bytes - payload_bytes);
+    entries.iter().for_each(|entry| put_without_payload(entry, &mut rest));
+    let block = lz4_flex::block::compress(&rest);
+    let body_bytes = size_of::<u32>() + payload_bytes + block.len();
+    if body_bytes >= plain.body_bytes {
+        return None;
+    }
+    let mut frame = Header { kind: PACKED_ENTRIES, body_bytes, ..plain }.begin();
+    frame.put_u32(length(payload_bytes));
+    payloads().for_each(|payload| frame.extend_from_slice(payload));
+    frame.extend_from_slice(&block);
+    Some(frame.freeze())
+}
+
+#[inline]
+fn put_without_payload(
+    Outgoing { previous, position, entry }: &Outgoing<Prepared>,
+    frame: &mut BytesMut,
+) {
+    let mut header = [0; ENTRY_HEADER_BYTES];
+    let mut fields = &mut header[..];
+    fields.put_u8(previous.is_some().into());
+    for position in [previous.unwrap_or(*position), *position] {
+        fields.put_u64(position.ledger.get());
+        fields.put_u64(position.entry.get());
+    }
+    fields.put_u32(entry.checksum);
+    fields.put_u32(length(entry.head.len()));
+    fields.put_u32(length(entry.payload.len()));
+    frame.extend_from_slice(&header);
+    frame.extend_from_slice(&entry.head);
+}
+
+/// Without separate `payloads`, the payload follows the head.
+#[inline]
+fn decode_entry(body: &mut Bytes, payloads: Option<&mut Bytes>) -> Option<Outgoing<Prepared>> {
+    let take = |from: &mut Bytes, bytes: usize| (bytes <= from.len()).then(|| from.split_to(bytes));
     let mut header = body.get(..ENTRY_HEADER_BYTES)?;
     let has_previous = header.get_u8() != 0;
     let [previous, position] = [(); 2].map(|()| position(header.get_u64(), header.get_u64()));
     let checksum = header.get_u32();
     let [head, payload] = [(); 2].map(|()| header.get_u32() as usize);
     body.advance(ENTRY_HEADER_BYTES);
-    if head.checked_add(payload)? > body.len() {
-        return None;
-    }
-    let entry = Prepared { head: body.split_to(head), payload: body.split_to(payload), checksum };
+    let head = take(body, head)?;
+    let entry = Prepared { head, payload: take(payloads.unwrap_or(body), payload)?, checksum };
     Some(Outgoing { previous: has_previous.then_some(previous), position, entry })
 }
 

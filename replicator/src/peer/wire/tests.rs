@@ -19,8 +19,8 @@ fn entry() -> impl Strategy<Value = Outgoing<Prepared>> {
 
 proptest! {
     #[test]
-    fn entries_round_trip(entries in prop::collection::vec(entry(), 1..8), lz4: bool) {
-        let frame = encode_entries(&entries, if lz4 { Compression::Lz4 } else { Compression::None });
+    fn entries_round_trip(entries in prop::collection::vec(entry(), 1..8), kind in 0..3_usize) {
+        let frame = encode_entries(&entries, [Encoding::Plain, Encoding::Packed, Encoding::Lz4][kind]);
         prop_assert_eq!(next_frame(&mut &frame[..]), Ok(Frame::Entries(entries)));
     }
 }
@@ -30,8 +30,8 @@ fn frames_of_version_1_are_unchanged() {
     let hex = |frame: Bytes| frame.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let lines: Vec<_> = samples().into_iter().map(hex).collect();
     let recorded: Vec<_> = include_str!("version-1.hex").lines().collect();
-    // Another LZ4 encoder may write other bytes for the last frame.
-    assert_eq!(lines[..lines.len() - 1], recorded[..lines.len() - 1]);
+    // Another LZ4 encoder may write other bytes for the last two frames.
+    assert_eq!(lines[..lines.len() - 2], recorded[..lines.len() - 2]);
     let digits = recorded.concat();
     let byte = |at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap();
     let bytes: Vec<_> = (0..digits.len()).step_by(2).map(byte).collect();
@@ -58,12 +58,42 @@ fn watermark_messages_are_unchanged() {
 fn compressed_frame_cannot_expand_beyond_its_header_or_the_limit() {
     let entry = Prepared { head: Bytes::new(), payload: vec![0; 1 << 20].into(), checksum: 0 };
     let entries = [Outgoing { previous: None, position: position(1, 1), entry }];
-    let mut frame = encode_entries(&entries, Compression::Lz4).to_vec();
+    let mut frame = encode_entries(&entries, Encoding::Lz4).to_vec();
     assert!(frame.len() < 10_000);
     let error = next_frame(&mut &frame[..]).unwrap_err().to_string();
     assert!(error.contains("exceeds the limit of 65536"), "{error}");
     frame[5..9].copy_from_slice(&60_000u32.to_be_bytes());
     assert!(next_frame(&mut &frame[..]).unwrap_err().to_string().contains("invalid LZ4"));
+}
+
+#[test]
+fn packed_frame_adds_little_to_its_payloads_and_is_refused_with_a_wrong_length() {
+    let entry = |index: u64| {
+        let message = crate::message::Message::new(vec![7; 100], 1_800_000_000_000 + index / 9);
+        let frame = crate::message::Frame::parse(message.encode("producer", index)).unwrap();
+        let (previous, position) = (Some(position(5, index)), position(5, index + 1));
+        let spliced =
+            crate::message::Splicer::new("west").splice(&frame.facts().unwrap(), position);
+        Outgoing { previous, position, entry: Prepared::new(spliced) }
+    };
+    let entries = Vec::from_iter((0..200).map(entry));
+    let mut frame = encode_entries(&entries, Encoding::Packed).to_vec();
+    assert!(frame.len() < 200 * 140, "{}", frame.len());
+    for length in [0, 19_999, 20_001, u32::MAX] {
+        frame[HEADER_BYTES..][..4].copy_from_slice(&length.to_be_bytes());
+        assert!(next_frame(&mut &frame[..]).is_err(), "{length}");
+    }
+}
+
+#[test]
+fn listener_of_an_earlier_release_gets_no_packed_frame() {
+    let Ok(Frame::Message(Message::Welcome(mut welcome))) = next_frame(&mut &samples()[1][..])
+    else {
+        panic!("the second sample is a welcome");
+    };
+    assert_eq!(Encoding::negotiate(Compression::None, &welcome), Encoding::Plain);
+    welcome.unpacks_entries = true;
+    assert_eq!(Encoding::negotiate(Compression::None, &welcome), Encoding::Packed);
 }
 
 #[test]
