@@ -1,13 +1,19 @@
 //! The queue in front of a thread that does disk work.
 
 use std::mem;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 
 /// After so long without a job, the queue frees the memory of a burst, down to [`JOBS_KEPT`].
 const BURST_GAP: Duration = Duration::from_millis(50);
 const JOBS_KEPT: usize = 1_024;
+
+/// Gathering ends after so long without a new job.
+const ARRIVAL_GAP: Duration = Duration::from_millis(2);
+/// The time for gathering that each further client of the previous commit adds, and its limit.
+const GATHERING_PER_CLIENT: Duration = Duration::from_millis(1);
+const GATHERING_MAX: Duration = Duration::from_millis(50);
 
 /// Jobs on their way to one thread, which takes everything there is in one go: what gathers while it is busy is its
 /// next batch. Those who push never wait; beyond its bounds the queue refuses.
@@ -42,6 +48,17 @@ pub(crate) enum Patience {
     Wait,
     /// Go on without.
     GoOn,
+    /// Wait for one. Until this time, also wait for more while they keep arriving.
+    Gather(Instant),
+}
+
+impl Patience {
+    /// Group commit: a synced commit of a database writes about 70 KiB, however little it changes. The clients that have
+    /// shared one usually return soon, and should share the next one too. A single client never waits.
+    pub(crate) fn after_commit(clients: usize) -> Self {
+        let others = u32::try_from(clients.saturating_sub(1)).unwrap_or(u32::MAX);
+        Self::Gather(Instant::now() + GATHERING_MAX.min(GATHERING_PER_CLIENT * others))
+    }
 }
 
 #[derive(Debug)]
@@ -97,12 +114,20 @@ impl<J> WorkQueue<J> {
     /// queue's thread calls it.
     pub(crate) fn take_into(&self, jobs: &mut Vec<J>, patience: Patience) -> Door {
         let mut state = self.state.lock();
-        while patience == Patience::Wait && state.jobs.is_empty() && state.door == Door::Open {
+        while patience != Patience::GoOn && state.jobs.is_empty() && state.door == Door::Open {
             if jobs.capacity().max(state.jobs.capacity()) <= JOBS_KEPT {
                 self.arrived.wait(&mut state);
             } else if self.arrived.wait_for(&mut state, BURST_GAP).timed_out() {
                 jobs.shrink_to(JOBS_KEPT);
                 state.jobs.shrink_to(JOBS_KEPT);
+            }
+        }
+        if let Patience::Gather(until) = patience {
+            let mut seen = 0;
+            // A push into a queue that has jobs wakes nobody, so each wait lasts for the whole gap.
+            while state.jobs.len() > seen && state.door == Door::Open && Instant::now() < until {
+                seen = state.jobs.len();
+                self.arrived.wait_until(&mut state, until.min(Instant::now() + ARRIVAL_GAP));
             }
         }
         state.bytes = 0;
@@ -159,6 +184,26 @@ mod tests {
         taken.clear();
         assert_eq!(queue.take_into(&mut taken, Patience::Wait), Door::Closed);
         assert_eq!(taken, [0; 0]);
+    }
+
+    #[test]
+    fn gathering_ends_when_no_more_jobs_arrive() {
+        let queue = WorkQueue::new(3, 10);
+        assert_eq!(push(&queue, 1, 1), None);
+        let (mut taken, started) = (Vec::new(), Instant::now());
+        let until = started + Duration::from_secs(60);
+        assert_eq!(queue.take_into(&mut taken, Patience::Gather(until)), Door::Open);
+        assert!((started + ARRIVAL_GAP..until).contains(&Instant::now()));
+        assert_eq!(taken, [1]);
+    }
+
+    #[test]
+    fn only_a_shared_commit_delays_the_next_one() {
+        for (clients, delay) in [(0, 0), (1, 0), (3, 2), (usize::MAX, 50)] {
+            let (before, delay) = (Instant::now(), Duration::from_millis(delay));
+            let Patience::Gather(until) = Patience::after_commit(clients) else { panic!() };
+            assert!((before + delay..=Instant::now() + delay).contains(&until), "{clients}");
+        }
     }
 
     #[test]

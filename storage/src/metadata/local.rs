@@ -302,9 +302,9 @@ impl Drop for Serving<'_> {
 fn serve(file: &DatabaseFile, queue: &WorkQueue<Box<dyn Operation>>, last_failure: &LastFailure) {
     let _serving = Serving(queue);
     let mut operations = Vec::new();
-    let mut ephemeral = Ephemeral::new();
+    let (mut ephemeral, mut patience) = (Ephemeral::new(), Patience::Wait);
     loop {
-        let door = queue.take_into(&mut operations, Patience::Wait);
+        let door = queue.take_into(&mut operations, patience);
         if operations.is_empty() && door == Door::Closed {
             return;
         }
@@ -319,7 +319,10 @@ fn serve(file: &DatabaseFile, queue: &WorkQueue<Box<dyn Operation>>, last_failur
             Ok(((changed_ephemeral, changed), changed))
         });
         let in_place = match &committed {
-            Ok((_, Changed::Something | Changed::Replayable)) => file.in_place(),
+            Ok((_, Changed::Something | Changed::Replayable)) => {
+                patience = Patience::after_commit(operations.len());
+                file.in_place()
+            }
             Ok((_, Changed::Nothing)) | Err(_) => Ok(()),
         };
         let committed = committed.map(|(changed, _)| {

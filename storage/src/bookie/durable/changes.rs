@@ -42,6 +42,11 @@ impl Change {
             Self::List(_) | Self::Delete(_) => None,
         }
     }
+
+    fn starts_ledger(&self) -> bool {
+        let Self::Ask(Ask { request, .. }) = self else { return false };
+        matches!(&request.body, RequestBody::Add { entry, .. } if entry.entry() == EntryId(0))
+    }
 }
 
 /// Ledgers to delete, and who asked for it.
@@ -85,13 +90,16 @@ impl Bookie {
         let (waits, deletions) = (LacWaits::default(), VecDeque::new());
         let mut writer = Writer { bookie: self, waits, deletions, freed: Freed::default() };
         let (mut changes, mut limit) = (Vec::new(), CommitLimit::default());
+        let mut when_idle = Patience::Wait;
         loop {
             let idle = writer.deletions.is_empty();
-            let patience = if idle { Patience::Wait } else { Patience::GoOn };
+            let patience = if idle { when_idle } else { Patience::GoOn };
             let door = self.changes.take_into(&mut changes, patience);
             if changes.is_empty() && door == Door::Closed {
                 return;
             }
+            // A new ledger needs a synced commit of the index. Most other adds do not, and should not wait.
+            let new_ledgers = changes.iter().filter(|change| change.starts_ledger()).count();
             // Requests are moved one commit at a time, so a long queue is neither copied nor shifted.
             let (mut asks, mut bytes) = (Vec::new(), 0);
             for change in changes.drain(..) {
@@ -110,6 +118,9 @@ impl Bookie {
             }
             while !asks.is_empty() {
                 self.serve_some(&mut asks, &mut writer.waits, &mut limit);
+            }
+            if new_ledgers > 0 {
+                when_idle = Patience::after_commit(new_ledgers);
             }
             if door == Door::Open {
                 self.delete_some(&mut writer);
