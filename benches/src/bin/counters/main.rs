@@ -138,10 +138,10 @@ impl Tools {
 /// What each work costs per entry.
 fn count() -> Result<BTreeMap<String, Named>, Failed> {
     let mut counted = BTreeMap::new();
-    let [append, publish, backlog, live] =
-        probe([Work::Append, Work::Publish, Work::Backlog, Work::Live])?;
+    let [append, publish, backlog, live, logs] =
+        probe([Work::Append, Work::Publish, Work::Backlog, Work::Live, Work::Logs])?;
     // Of a backlog only its replication: it had to be published first.
-    for (name, costs) in [("append", append), ("publish", publish), ("live", live)]
+    for (name, costs) in [("append", append), ("publish", publish), ("live", live), ("logs", logs)]
         .into_iter()
         .chain([("backlog", backlog - publish)])
     {

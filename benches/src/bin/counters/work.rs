@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::ValueEnum;
-use georepl::Region;
 use georepl::cursor::{ManagedCursor, StartAt};
+use georepl::manager::{Remote, Rule, Rules};
 use georepl::replicator::message::{MessageMetadata, compose};
+use georepl::replicator::source::Logs;
 use georepl::replicator::{
     Backoff, EmbeddedRemote, EmbeddedTopic, EmbeddedTopics, FaultyRemote, ReleaseOrder,
     RemoteFaults, Replicator, ReplicatorConfig,
@@ -19,6 +20,8 @@ use georepl::storage::{
     AppendSink, BookieId, ClientConfig, DigestType, EntryId, LedgerClient, LedgerId, LedgerOptions,
     MemoryBookieRegistry, MemoryBookies, MemoryMetadataStore, Password, QuorumSizes, write,
 };
+use georepl::{Manager, Region};
+use georepl_benches::{MemoryLogs, log_name};
 use serde::{Deserialize, Serialize};
 use stats_alloc::{Region as Counted, StatsAlloc};
 use tokio::sync::watch;
@@ -36,6 +39,8 @@ pub(crate) enum Work {
     Backlog,
     /// Replicate and acknowledge messages while they are published.
     Live,
+    /// Fill a broker's own log in memory, and replicate it to another broker's.
+    Logs,
     /// So many times, let a whole window of messages be refused.
     Bursts,
 }
@@ -73,6 +78,7 @@ pub(crate) fn run(
             Work::Publish => publish(&topic(&region("west")).await?, entries).await.map(|()| 0),
             Work::Backlog => backlog(entries).await,
             Work::Live => live(entries).await,
+            Work::Logs => logs(entries).await.map(|()| 0),
             Work::Bursts => bursts(entries).await,
         }
     }))??;
@@ -131,6 +137,20 @@ async fn live(entries: u64) -> Result<u64, Failed> {
     pair.replicator.start();
     publish(&pair.source, entries).await?;
     pair.replicated(entries).await
+}
+
+async fn logs(entries: u64) -> Result<(), Failed> {
+    let payloads = [Bytes::from(payload())];
+    let west = Manager::for_logs("west", Arc::new(MemoryLogs::filled(1, entries, &payloads)));
+    let copies = Arc::new(MemoryLogs::empty(1, entries, PAYLOAD_BYTES));
+    let east = Manager::for_logs("east", copies.clone());
+    let remote = Remote::new("east", east.log_remote()?);
+    west.apply(Rules::new().remote(remote).rule(Rule::new("*").to("east"))).await?;
+    west.drained().await?;
+    let copied = *copies.open(&log_name(0)).await?.end().borrow();
+    assert_eq!(copied, entries, "every message is in east, once");
+    west.shutdown().await;
+    Ok(())
 }
 
 /// Each time the first message of a window is refused, and all behind it with it.
