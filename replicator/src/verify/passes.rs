@@ -32,7 +32,7 @@ pub struct Passes {
     source: Arc<Source>,
     done: BTreeSet<Series>,
     report: Report,
-    digest_of: fn(&Facts<'_>) -> Digest,
+    stores_messages: bool,
     /// The copies of the source's earlier logs. `None` if it cannot have had one.
     replaced: Option<Vec<Strays>>,
 }
@@ -100,14 +100,14 @@ impl Passes {
             source: Arc::new(source),
             done: BTreeSet::new(),
             report: Report::default(),
-            digest_of: Digest::of,
+            stores_messages: false,
             replaced: None,
         }
     }
 
     /// For a remote that [stores plain messages](CopyReader::stores_messages).
     pub fn compare_messages(&mut self) {
-        self.digest_of = Digest::of_messages;
+        self.stores_messages = true;
     }
 
     /// For a broker's own log. A new or restored one reuses positions, and replicates only after a seek. From then on, the
@@ -179,8 +179,14 @@ impl Passes {
         on_pair: impl FnMut(&Original, &Copied),
     ) -> Result<(), VerifyError> {
         let (is_first, source) = (self.done.is_empty(), self.source.clone());
-        let originals = select_originals(entries, self.digest_of, move |position, facts| {
-            let (found, position, expectation) = source.original(position, facts)?;
+        let stores_messages = self.stores_messages;
+        let digest_of = if stores_messages { Digest::of_messages } else { Digest::of };
+        let originals = select_originals(entries, digest_of, move |position, facts| {
+            let (mut found, position, expectation) = source.original(position, facts)?;
+            // A plain log lists the forwarded copies among the sender's own.
+            if stores_messages && found == Series::Relayed(source.log) {
+                found = Series::Own(source.log);
+            }
             if found != series && expectation != Expectation::Optional {
                 source.found.lock().insert(found);
             }

@@ -193,6 +193,31 @@ async fn batched_entries_of_a_region_survive_torn_appends_and_pass_verify() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn verify_compares_the_messages_that_a_region_has_forwarded() {
+    let [west, hub] =
+        ["west", "hub"].map(|name| Arc::new(Region::builder().name(name).in_memory()));
+    let (east, first, second) =
+        (Broker::new("east"), Manager::new(west.clone()), Manager::new(hub.clone()));
+    let to_hub = georepl::manager::Remote::region(hub.clone());
+    west.topic(TOPIC).await.unwrap().publish(Message::now("west").encode("p", 0)).await.unwrap();
+    first.start(TOPIC, &to_hub, Options::new()).unwrap().drained().await.unwrap();
+    hub.topic(TOPIC).await.unwrap().publish(Message::now("hub").encode("p", 0)).await.unwrap();
+    second
+        .start(TOPIC, &east.as_remote(), Options::new().forward())
+        .unwrap()
+        .drained()
+        .await
+        .unwrap();
+
+    let (admin, reader) = (Admin::new(second), east.manager.log_remote().unwrap());
+    let report = admin.verify(TOPIC, "east", &*reader, || {}).await.unwrap();
+    assert_eq!((report.matched, report.faults()), (2, 0), "{report:?}");
+    east.cluster.state().topic(TOPIC).content.messages[0].payload = "changed".into();
+    let report = admin.verify(TOPIC, "east", &*reader, || {}).await.unwrap();
+    assert_eq!((report.matched, report.different), (1, 1), "{report:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn two_clusters_share_a_topic_through_a_crash() {
     let (west, north, east) = (Broker::new("west"), Broker::new("north"), Broker::new("east"));
     let slow = Options::new().rate(Rate::UNLIMITED.messages(100));
