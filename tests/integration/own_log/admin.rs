@@ -449,6 +449,19 @@ async fn verify_finds_where_a_restored_source_continues_and_accepts_the_result()
 }
 
 #[tokio::test(start_paused = true)]
+async fn restored_log_with_a_marker_at_the_remotes_last_index_blocks() {
+    let (west, _east) = replicated(10, Options::new()).await;
+    assert_eq!(west.retain_from().await, 10);
+    let backup = west.cluster.content(TOPIC);
+    west.publish(10..13);
+    west.drain().await;
+    west.replace(Some(backup)).await;
+    west.cluster.state().markers = 1;
+    west.publish(100..102);
+    west.wait_for("remote-ahead").await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn status_is_unhealthy_while_reads_fail_or_no_rule_is_in_force() {
     let (west, _east) = replicated(10, Options::new()).await;
     west.cluster.state().is_unreadable = true;
