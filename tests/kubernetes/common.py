@@ -1,5 +1,6 @@
 """Paths, processes and waiting."""
 
+import os
 import socket
 import subprocess
 import time
@@ -16,6 +17,12 @@ def run(*command: str | Path, **options: Any) -> str:
     done = subprocess.run(command, capture_output=True, text=True, timeout=600, **options)
     assert done.returncode == 0, f"{command} exited with {done.returncode}:\n{done.stdout}{done.stderr}"
     return done.stdout
+
+
+def isolated_env(home: Path) -> dict[str, str]:
+    """The environment of helm and kubectl, which must not find the developer's own clusters."""
+    inherited = {name: value for name, value in os.environ.items() if not name.startswith(("HELM_", "XDG_"))}
+    return {**inherited, "HOME": str(home), "KUBECONFIG": str(home / "kubeconfig")}
 
 
 def until[T](what: str, poll: Callable[[], T | None], seconds: float = 180) -> T:

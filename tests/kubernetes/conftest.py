@@ -3,15 +3,41 @@ from pathlib import Path
 
 import image as images
 import pytest
+from chart import Helm, released_chart
 from clusters import Clusters
-from common import ROOT
+from common import ROOT, isolated_env
 from control_plane import ControlPlane
 from node import Node
 
 
+@pytest.fixture
+def helm(tmp_path):
+    """Helm without a cluster."""
+    return Helm(tmp_path, isolated_env(tmp_path))
+
+
+@pytest.fixture
+def render(helm):
+    return helm.render
+
+
+@pytest.fixture
+def cluster_helm(api, tmp_path):
+    return Helm(tmp_path, api.env)
+
+
 @pytest.fixture(scope="session")
-def image(tmp_path_factory):
-    binary = Path(os.environ.get("GEOREPL", ROOT / "target/debug/georepl")).resolve()
+def released(tmp_path_factory):
+    return released_chart(tmp_path_factory.mktemp("released"))
+
+
+@pytest.fixture(scope="session")
+def binary():
+    return Path(os.environ.get("GEOREPL", ROOT / "target/debug/georepl")).resolve()
+
+
+@pytest.fixture(scope="session")
+def image(binary, tmp_path_factory):
     return images.build(binary, tmp_path_factory.mktemp("image"))
 
 

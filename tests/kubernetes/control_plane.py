@@ -1,7 +1,6 @@
 """etcd, the API server and the StatefulSet controller, on loopback."""
 
 import json
-import os
 import secrets
 import ssl
 import subprocess
@@ -9,7 +8,7 @@ import urllib.request
 from pathlib import Path
 from typing import Any
 
-from common import free_port, run, until
+from common import free_port, isolated_env, run, until
 
 
 class ControlPlane:
@@ -20,9 +19,7 @@ class ControlPlane:
         self.token = secrets.token_hex(16)
         self.ca = directory / "certificates/apiserver.crt"
         self.kubeconfig = directory / "kubeconfig"
-        # The tools must not find the developer's own clusters.
-        inherited = {name: value for name, value in os.environ.items() if not name.startswith(("HELM_", "XDG_"))}
-        self.env = {**inherited, "HOME": str(directory), "KUBECONFIG": str(self.kubeconfig)}
+        self.env = isolated_env(directory)
 
     def start(self) -> None:
         etcd, key = f"http://127.0.0.1:{free_port()}", self.directory / "accounts.key"

@@ -2,47 +2,15 @@
 
 import json
 import re
-import subprocess
 import tomllib
 from pathlib import Path
 
 import pytest
 import yaml
+from chart import config_of
 from common import CHART, ROOT, run, until
 
 OPERATOR = "github.com/prometheus-operator/prometheus-operator@v0.85.0"
-MINIMAL = {
-    "source": {"address": "pulsar://127.0.0.1:1?admin=http://127.0.0.1:1#west"},
-    "remote": {"address": "pulsar://127.0.0.1:2?admin=http://127.0.0.1:2#east"},
-    "match": "shop/*",
-}
-
-
-@pytest.fixture
-def helm(api, tmp_path):
-    """Runs a Helm command with the required values and these."""
-
-    def helm(command, values):
-        for name, content in (("minimal", MINIMAL), ("values", values)):
-            (tmp_path / name).write_text(json.dumps(content))
-        line = ["helm", *command.split(), CHART, "-f", "minimal", "-f", "values"]
-        return subprocess.run(line, cwd=tmp_path, env=api.env, capture_output=True, text=True, timeout=300)
-
-    return helm
-
-
-@pytest.fixture
-def render(helm):
-    def render(values):
-        done = helm("template georepl", values)
-        assert done.returncode == 0, done.stderr
-        return {it["kind"]: it for it in yaml.safe_load_all(done.stdout)}
-
-    return render
-
-
-def config_of(objects):
-    return tomllib.loads(objects["ConfigMap"]["data"]["georepl.toml"])
 
 
 def test_three_values_suffice_and_the_version_is_the_workspaces(helm, render):
@@ -123,7 +91,7 @@ def test_users_text_stays_text(render):
     assert config["remote"]["dc.2"]["url"] == "pulsar://a:1,b:2?admin=http://a:3,b:4/x#dc.2"
 
 
-def test_every_value_is_accepted_by_the_api_server_and_the_daemon(api, node, helm, render, tmp_path):
+def test_every_value_is_accepted_by_the_api_server_and_the_daemon(api, node, cluster_helm, render, tmp_path):
     operator = Path(json.loads(run("go", "mod", "download", "-json", OPERATOR, cwd=tmp_path))["Dir"])
     for kind in ("servicemonitors", "prometheusrules"):
         definition = operator / f"example/prometheus-operator-crd/monitoring.coreos.com_{kind}.yaml"
@@ -179,7 +147,7 @@ def test_every_value_is_accepted_by_the_api_server_and_the_daemon(api, node, hel
     selectors = re.findall(r"\b(?:georepl_\w+|up\b)(\{[^}]*|)", " ".join(expressions.values()))
     assert selectors and all(it.startswith('{namespace="default", service="georepl"') for it in selectors)
 
-    done = helm("install georepl", values)
+    done = cluster_helm("install georepl", values)
     assert done.returncode == 0, done.stderr
     pod = until("the pod", lambda: node.pods.get("georepl-0"))
     metrics = until("the metrics", lambda: pod.get("/metrics", token, "https"))
