@@ -1,6 +1,8 @@
 {{- if .Values.prometheusRule.enabled }}
 {{- $name := include "georepl.name" . }}
-{{- $rules := (.Files.Get "files/alerts.yml" | fromYaml).groups | first | dig "rules" nil | required "files/alerts.yml is missing; check the chart out with its symbolic links" }}
+{{- /* files/alerts.yml is a copy of examples/deploy/alerts.yml. A symbolic link would break in a copy of the chart. */}}
+{{- $file := .Files.Get "files/alerts.yml" | required "files/alerts.yml is missing; copy the whole directory of the chart" }}
+{{- $rules := (first (fromYaml $file).groups).rules }}
 {{- $scope := printf "namespace=%q, service=%q" .Release.Namespace $name }}
 {{- $labels := dict "namespace" .Release.Namespace "service" $name }}
 {{- /* Each selector gets this release's pods, and each alert its name. */}}
