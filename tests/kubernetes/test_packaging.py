@@ -2,7 +2,7 @@
 
 import shutil
 
-from chart import MONITORED
+from chart import MINIMAL, MONITORED
 from common import CHART, ROOT
 
 # The generated monitoring token differs in each rendering.
@@ -22,3 +22,10 @@ def test_copy_archive_and_windows_checkout_render_the_same(helm, tmp_path):
     expected = helm.objects(STABLE)
     for chart in (copy, windows, helm.package(copy, tmp_path / "archive")):
         assert helm.objects(STABLE, chart=chart) == expected
+
+
+def test_condition_turns_the_dependency_on_and_off(helm):
+    values = {"global": {"imageRegistry": "mirror.example"}, "georepl": {**MINIMAL, **STABLE, "enabled": True}}
+    parent = helm.parent([{"condition": "georepl.enabled"}], values)
+    assert helm.render({}, "dr", **parent) == helm.render(STABLE, "dr")
+    assert helm.objects({"georepl": {"enabled": False, "match": []}}, "dr", **parent) == []

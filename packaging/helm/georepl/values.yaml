@@ -1,5 +1,8 @@
 # Set source.address, remote.address and match. docs/operations/kubernetes.md is the guide, and
 # docs/reference/configuration.md describes the replication's settings.
+#
+# For a parent chart, `enabled` and `global` are accepted too. Only the parent's `condition` reads
+# `enabled`, and this chart reads nothing from `global`.
 
 source:
   # Such as pulsar://west:6650?admin=http://west:8080#west
