@@ -11,7 +11,8 @@ jobs:
   run:
     runs-on: ubuntu-latest
     timeout-minutes: 90
-    container: {image: "rust:1.100-bookworm", options: --init}
+    # The tests of a full disk mount a small file system in a namespace of their own.
+    container: {image: "rust:1.100-bookworm", options: --init --privileged}
     steps:
       - uses: actions/checkout@v4
         with: {persist-credentials: false}
