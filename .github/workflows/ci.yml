@@ -17,5 +17,4 @@ jobs:
       - uses: actions/checkout@v4
         with: {persist-credentials: false}
       - uses: ./.github/actions/setup
-      - run: rustup component add clippy rustfmt
       - run: .ci/run

@@ -1,8 +1,11 @@
 name: Set up
-description: Provides the two tools that the scripts in .ci cannot take from Debian 12
+description: Provides the tools that the scripts in .ci cannot take from Debian 12
 runs:
   using: composite
   steps:
+    # The image has rustup's minimal profile.
+    - run: rustup component add clippy rustfmt
+      shell: bash
     - uses: actions/setup-node@v4
       with: {node-version: 26}
     - uses: mamba-org/setup-micromamba@v2
