@@ -14,7 +14,7 @@ jobs:
     # The tests of a full disk mount a small file system in a namespace of their own.
     container: {image: "rust:1.100-bookworm", options: --init --privileged}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with: {persist-credentials: false}
       - uses: ./.github/actions/setup
       - run: .ci/run

@@ -10,7 +10,7 @@ jobs:
     outputs:
       parts: ${{ steps.list.outputs.parts }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with: {persist-credentials: false}
       - id: list
         run: echo "parts=$(.ci/full --list)" >>"$GITHUB_OUTPUT"
@@ -26,7 +26,7 @@ jobs:
     # The part kubernetes creates namespaces and mounts.
     container: {image: "rust:1.100-bookworm", options: --init --privileged}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         # The part semver builds the released commits.
         with: {fetch-depth: 0, persist-credentials: false}
       - uses: ./.github/actions/setup
