@@ -2,7 +2,9 @@
 
 import shutil
 
-from chart import MINIMAL, MONITORED
+import pytest
+import yaml
+from chart import MINIMAL, MONITORED, config_of, pod_of
 from common import CHART, ROOT
 
 # The generated monitoring token differs in each rendering.
@@ -29,3 +31,66 @@ def test_condition_turns_the_dependency_on_and_off(helm):
     parent = helm.parent([{"condition": "georepl.enabled"}], values)
     assert helm.render({}, "dr", **parent) == helm.render(STABLE, "dr")
     assert helm.objects({"georepl": {"enabled": False, "match": []}}, "dr", **parent) == []
+
+
+@pytest.mark.parametrize(
+    ("release", "values", "name", "application"),
+    [
+        ("dr", {}, "dr-georepl", "georepl"),
+        ("georepl-back", {}, "georepl-back", "georepl"),
+        ("dr", {"nameOverride": "standby"}, "dr-standby", "standby"),
+        ("eu-standby", {"nameOverride": "standby"}, "eu-standby", "standby"),
+        ("dr", {"fullnameOverride": "standby"}, "standby", "georepl"),
+        ("dr", {"nameOverride": "1", "fullnameOverride": "no"}, "no", "1"),
+    ],
+)
+def test_overrides_name_every_object_and_reference(render, release, values, name, application):
+    objects = render({**MONITORED, **values}, release)
+    assert objects.pop("Secret")["metadata"]["name"] == f"{name}-monitor"
+    assert {manifest["metadata"]["name"] for manifest in objects.values()} == {name}
+    spec = objects["StatefulSet"]["spec"]
+    assert spec["serviceName"] == name
+    assert spec["selector"]["matchLabels"]["app.kubernetes.io/name"] == application
+    config, token = pod_of(objects)["spec"]["volumes"][0]["projected"]["sources"]
+    assert (config["configMap"]["name"], token["secret"]["name"]) == (name, f"{name}-monitor")
+    [endpoint] = objects["ServiceMonitor"]["spec"]["endpoints"]
+    assert endpoint["relabelings"] == [{"action": "replace", "targetLabel": "job", "replacement": "georepl"}]
+    down = objects["PrometheusRule"]["spec"]["groups"][0]["rules"][0]
+    assert down["expr"] == f'up{{namespace="default", service="{name}", job="georepl"}} == 0'
+
+
+@pytest.mark.parametrize(
+    ("release", "aliases"),
+    [
+        ("dr", {"north": {}, "south": {}, "georepl": {}}),
+        ("georepl-north-south", {"north": {}, "south": {}, "georepl": {}}),
+        ("dr", {"toEast": {}, "toeast": {}, "to_east": {}, "to-east": {}, "_east_": {}, "no": {}, "7": {}}),
+        ("dr", {"a" * 70 + "1": {}, "a" * 70 + "2": {}}),
+        ("r" * 53, {"north": {}, "south": {}, "georepl": {}}),
+        ("dr", {alias: {"nameOverride": "standby", "fullnameOverride": alias} for alias in ("north", "south")}),
+    ],
+)
+def test_aliases_share_no_name_and_no_selector(api, helm, release, aliases):
+    values = {alias: {**MINIMAL, **MONITORED, **own, "match": f"{alias}/*"} for alias, own in aliases.items()}
+    objects = helm.objects({}, release, **helm.parent([{"alias": alias} for alias in aliases], values))
+    groups = {}
+    for manifest in objects:
+        group = groups.setdefault(manifest["metadata"]["name"].removesuffix("-monitor"), {})
+        assert manifest["kind"] not in group
+        group[manifest["kind"]] = manifest
+    assert sorted(config_of(group)["rule"][0]["match"] for group in groups.values()) == sorted(
+        f"{alias}/*" for alias in aliases
+    )
+
+    def selected(selector, manifest_of):
+        labels = {name: manifest_of(group)["metadata"]["labels"] for name, group in groups.items()}
+        return [name for name in groups if selector.items() <= labels[name].items()]
+
+    for name, group in groups.items():
+        assert len(name) <= 52
+        assert selected(group["StatefulSet"]["spec"]["selector"]["matchLabels"], pod_of) == [name]
+        assert selected(group["Service"]["spec"]["selector"], pod_of) == [name]
+        monitored = group["ServiceMonitor"]["spec"]["selector"]["matchLabels"]
+        assert selected(monitored, lambda other: other["Service"]) == [name]
+    built_in = [manifest for manifest in objects if not manifest["apiVersion"].startswith("monitoring.")]
+    api.run("kubectl", "create", "--dry-run=server", "--validate=strict", "-f", "-", input=yaml.safe_dump_all(built_in))

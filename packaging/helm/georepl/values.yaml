@@ -52,6 +52,11 @@ replicate: true
 # The number of pods, which divide the partitions.
 shards: 1
 
+# Replaces the chart's name or alias in the objects' names and in the label app.kubernetes.io/name.
+nameOverride: ""
+# Replaces the objects' whole name, which is RELEASE-georepl by default.
+fullnameOverride: ""
+
 image:
   repository: georepl
   # The default is the chart's appVersion.

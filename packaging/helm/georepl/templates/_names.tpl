@@ -1,19 +1,80 @@
-{{/* A StatefulSet's name has at most 52 characters, because a label value repeats it with a hash. */}}
+{{/*
+Takes a text and a length, and returns the text as a DNS label of at most that length.
+A text that has to change gets its hash as a suffix, so that different texts stay different.
+*/}}
+{{- define "georepl.dnsLabel" -}}
+{{- if and (regexMatch `^[a-z0-9]([-a-z0-9]*[a-z0-9])?$` .text) (le (len .text) .length) -}}
+  {{- .text -}}
+{{- else -}}
+  {{- $start := regexReplaceAll `[^a-z0-9]+` (lower .text) "-" | trunc (sub .length 9 | int) -}}
+  {{- printf "%s-%s" (trimAll "-" $start) (sha256sum .text | trunc 8) | trimPrefix "-" -}}
+{{- end -}}
+{{- end -}}
+
+{{- define "georepl.labelValue" -}}
+{{- if regexMatch `^[A-Za-z0-9]([-\w.]{0,61}[A-Za-z0-9])?$` . -}}
+  {{- . -}}
+{{- else -}}
+  {{- include "georepl.dnsLabel" (dict "text" . "length" 63) -}}
+{{- end -}}
+{{- end -}}
+
+{{/*
+The objects' name for a given application name.
+A StatefulSet's name has at most 52 characters, because a label value repeats the name with a hash.
+*/}}
+{{- define "georepl.nameFor" -}}
+{{- $release := .root.Release.Name | replace "." "-" -}}
+{{- $joined := printf "%s-%s" $release .application -}}
+{{- if .root.Values.fullnameOverride -}}
+  {{- include "georepl.dnsLabel" (dict "text" .root.Values.fullnameOverride "length" 52) -}}
+{{- else if eq .application "georepl" -}}
+  {{- /* Installed releases have this name, so a long one gets no hash. */ -}}
+  {{- ternary $release $joined (contains "georepl" $release) | trunc 52 | trimSuffix "-" -}}
+{{- else -}}
+  {{- /* An alias always keeps its suffix, because a release such as north-south contains two aliases. */ -}}
+  {{- $isRedundant := and (eq .root.Chart.Name "georepl") (contains .application $release) -}}
+  {{- include "georepl.dnsLabel" (dict "text" (ternary $release $joined $isRedundant) "length" 52) -}}
+{{- end -}}
+{{- end -}}
+
+{{/*
+The application's name: nameOverride, the alias, or georepl. Helm puts an alias in .Chart.Name.
+Chart 0.1.4 used georepl under an alias too. Such a StatefulSet keeps that name, because its selector is immutable.
+*/}}
+{{- define "georepl.application" -}}
+{{- $application := .Values.nameOverride | default .Chart.Name -}}
+{{- if and (not .Values.nameOverride) (ne .Chart.Name "georepl") -}}
+  {{- $name := include "georepl.nameFor" (dict "root" . "application" "georepl") -}}
+  {{- $labels := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "metadata" "labels" dict -}}
+  {{- if and
+    (eq (get $labels "app.kubernetes.io/name") "georepl")
+    (eq (get $labels "app.kubernetes.io/instance") .Release.Name)
+    (regexMatch (printf `^%s-\d+\.` (regexQuoteMeta .Chart.Name)) (get $labels "helm.sh/chart")) -}}
+    {{- $application = "georepl" -}}
+  {{- end -}}
+{{- end -}}
+{{- $application -}}
+{{- end -}}
+
 {{- define "georepl.name" -}}
-{{- $name := ternary .Release.Name (printf "%s-georepl" .Release.Name) (contains "georepl" .Release.Name) -}}
-{{- $name | replace "." "-" | trunc 52 | trimSuffix "-" -}}
+{{- include "georepl.nameFor" (dict "root" . "application" (include "georepl.application" .)) -}}
 {{- end -}}
 
 {{- define "georepl.selector" -}}
-app.kubernetes.io/name: georepl
+app.kubernetes.io/name: {{ include "georepl.application" . | include "georepl.labelValue" | quote }}
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- /* With fullnameOverride, two aliases can have the same nameOverride. */}}
+{{- if and .Values.nameOverride .Values.fullnameOverride (ne .Chart.Name "georepl") }}
+app.kubernetes.io/component: {{ include "georepl.labelValue" .Chart.Name | quote }}
+{{- end }}
 {{- end -}}
 
 {{- define "georepl.labels" -}}
 {{ include "georepl.selector" . }}
 app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
-helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
+helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | include "georepl.labelValue" | quote }}
 {{- end -}}
 
 {{- define "georepl.tokenSecret" -}}

@@ -1,7 +1,7 @@
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ include "georepl.name" . }}
+  name: {{ include "georepl.name" . | quote }}
   namespace: {{ .Release.Namespace }}
   labels: {{- include "georepl.labels" . | nindent 4 }}
 data:

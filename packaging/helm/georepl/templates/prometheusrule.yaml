@@ -18,7 +18,7 @@
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
-  name: {{ $name }}
+  name: {{ quote $name }}
   namespace: {{ .Release.Namespace }}
   labels: {{- merge (include "georepl.labels" . | fromYaml) (.Values.prometheusRule.labels | default dict) | toYaml | nindent 4 }}
 spec:

@@ -5,7 +5,7 @@
 apiVersion: v1
 kind: Secret
 metadata:
-  name: {{ $name }}
+  name: {{ quote $name }}
   namespace: {{ .Release.Namespace }}
   labels: {{- include "georepl.labels" . | nindent 4 }}
 data:

@@ -2,18 +2,19 @@
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
-  name: {{ include "georepl.name" . }}
+  name: {{ include "georepl.name" . | quote }}
   namespace: {{ .Release.Namespace }}
   labels: {{- merge (include "georepl.labels" . | fromYaml) (.Values.serviceMonitor.labels | default dict) | toYaml | nindent 4 }}
 spec:
-  # The alerts expect the job georepl.
-  jobLabel: app.kubernetes.io/name
   selector:
     matchLabels: {{- include "georepl.selector" . | nindent 6 }}
   endpoints:
     - port: http
       scheme: {{ ternary "http" "https" (empty (.Values.http.certificateSecret).name) }}
       interval: {{ .Values.serviceMonitor.interval }}
+      # The alerts expect the job georepl, whatever the Service's name is.
+      relabelings:
+        - {action: replace, targetLabel: job, replacement: georepl}
       authorization:
         credentials:
           name: {{ include "georepl.tokenSecret" . | quote }}

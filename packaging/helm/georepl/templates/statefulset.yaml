@@ -3,11 +3,11 @@
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ $name }}
+  name: {{ quote $name }}
   namespace: {{ .Release.Namespace }}
   labels: {{- include "georepl.labels" . | nindent 4 }}
 spec:
-  serviceName: {{ $name }}
+  serviceName: {{ quote $name }}
   replicas: {{ int .Values.shards }}
   # The shards are independent. With OrderedReady, a rollback would wait for the broken pod forever.
   podManagementPolicy: Parallel
@@ -68,7 +68,7 @@ spec:
           projected:
             defaultMode: 288 # 0440
             sources:
-              - configMap: {name: {{ $name }}}
+              - configMap: {name: {{ quote $name }}}
               - secret:
                   name: {{ include "georepl.tokenSecret" . | quote }}
                   items: [{key: {{ .Values.http.tokenSecret.key | quote }}, path: http-token}]
