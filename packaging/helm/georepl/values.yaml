@@ -111,6 +111,9 @@ securityContext:
   allowPrivilegeEscalation: false
   capabilities: {drop: [ALL]}
 
+# For every object and the pods. An object's own labels and annotations win, and so do the chart's labels.
+commonLabels: {}
+commonAnnotations: {}
 podAnnotations: {}
 podLabels: {}
 nodeSelector: {}

@@ -70,11 +70,35 @@ app.kubernetes.io/component: {{ include "georepl.labelValue" .Chart.Name | quote
 {{- end }}
 {{- end -}}
 
-{{- define "georepl.labels" -}}
+{{- define "georepl.ownLabels" -}}
 {{ include "georepl.selector" . }}
 app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | include "georepl.labelValue" | quote }}
+{{- end -}}
+
+{{/* Merges a list of flat maps, of which later ones win. Unlike with `merge`, an empty string wins too. */}}
+{{- define "georepl.merged" -}}
+{{- $merged := dict -}}
+{{- range $map := . -}}
+  {{- range $key, $value := $map }}{{ $_ := set $merged $key $value }}{{ end -}}
+{{- end -}}
+{{- toYaml $merged -}}
+{{- end -}}
+
+{{/* Takes the root and an object's `labels`. The chart's own labels win, because the selectors use them. */}}
+{{- define "georepl.labels" -}}
+{{- include "georepl.merged" (list .root.Values.commonLabels .labels (include "georepl.ownLabels" .root | fromYaml)) -}}
+{{- end -}}
+
+{{/* An object's metadata. Takes the root, and optionally the object's `name`, `labels` and `annotations`. */}}
+{{- define "georepl.metadata" -}}
+name: {{ .name | default (include "georepl.name" .root) | quote }}
+namespace: {{ .root.Release.Namespace | quote }}
+labels: {{- include "georepl.labels" . | nindent 2 }}
+{{- if or .root.Values.commonAnnotations .annotations }}
+annotations: {{- include "georepl.merged" (list .root.Values.commonAnnotations .annotations) | nindent 2 }}
+{{- end }}
 {{- end -}}
 
 {{- define "georepl.tokenSecret" -}}

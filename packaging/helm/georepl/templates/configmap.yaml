@@ -1,8 +1,5 @@
 apiVersion: v1
 kind: ConfigMap
-metadata:
-  name: {{ include "georepl.name" . | quote }}
-  namespace: {{ .Release.Namespace }}
-  labels: {{- include "georepl.labels" . | nindent 4 }}
+metadata: {{- include "georepl.metadata" (dict "root" .) | nindent 2 }}
 data:
   georepl.toml: | {{- include "georepl.config" . | trim | nindent 4 }}

@@ -17,10 +17,7 @@
 {{- end }}
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
-metadata:
-  name: {{ quote $name }}
-  namespace: {{ .Release.Namespace }}
-  labels: {{- merge (include "georepl.labels" . | fromYaml) (.Values.prometheusRule.labels | default dict) | toYaml | nindent 4 }}
+metadata: {{- include "georepl.metadata" (dict "root" . "labels" .Values.prometheusRule.labels) | nindent 2 }}
 spec:
   groups:
     - name: georepl

@@ -4,10 +4,7 @@
 {{- $installed := lookup "v1" "Secret" .Release.Namespace $name }}
 apiVersion: v1
 kind: Secret
-metadata:
-  name: {{ quote $name }}
-  namespace: {{ .Release.Namespace }}
-  labels: {{- include "georepl.labels" . | nindent 4 }}
+metadata: {{- include "georepl.metadata" (dict "root" . "name" $name) | nindent 2 }}
 data:
   {{ $key | quote }}: {{ dig "data" $key (randAlphaNum 40 | b64enc) $installed | quote }}
 {{- end }}

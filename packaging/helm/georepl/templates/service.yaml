@@ -1,9 +1,6 @@
 apiVersion: v1
 kind: Service
-metadata:
-  name: {{ include "georepl.name" . | quote }}
-  namespace: {{ .Release.Namespace }}
-  labels: {{- include "georepl.labels" . | nindent 4 }}
+metadata: {{- include "georepl.metadata" (dict "root" .) | nindent 2 }}
 spec:
   clusterIP: None
   # The status page and the metrics say why a pod is not ready.

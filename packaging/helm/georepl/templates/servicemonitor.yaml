@@ -1,10 +1,7 @@
 {{- if .Values.serviceMonitor.enabled }}
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
-metadata:
-  name: {{ include "georepl.name" . | quote }}
-  namespace: {{ .Release.Namespace }}
-  labels: {{- merge (include "georepl.labels" . | fromYaml) (.Values.serviceMonitor.labels | default dict) | toYaml | nindent 4 }}
+metadata: {{- include "georepl.metadata" (dict "root" . "labels" .Values.serviceMonitor.labels) | nindent 2 }}
 spec:
   selector:
     matchLabels: {{- include "georepl.selector" . | nindent 6 }}

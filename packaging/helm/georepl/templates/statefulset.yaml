@@ -2,10 +2,7 @@
 {{- $scheme := ternary "HTTP" "HTTPS" (empty (.Values.http.certificateSecret).name) }}
 apiVersion: apps/v1
 kind: StatefulSet
-metadata:
-  name: {{ quote $name }}
-  namespace: {{ .Release.Namespace }}
-  labels: {{- include "georepl.labels" . | nindent 4 }}
+metadata: {{- include "georepl.metadata" (dict "root" .) | nindent 2 }}
 spec:
   serviceName: {{ quote $name }}
   replicas: {{ int .Values.shards }}
@@ -15,12 +12,11 @@ spec:
     matchLabels: {{- include "georepl.selector" . | nindent 6 }}
   template:
     metadata:
-      labels: {{- merge (include "georepl.labels" . | fromYaml) (.Values.podLabels | default dict) | toYaml | nindent 8 }}
-      annotations:
-        # A reload could apply most changes, but only a restart lets a bad one fail the upgrade.
-        checksum/config: {{ include "georepl.config" . | sha256sum | quote }}
-        kubectl.kubernetes.io/default-container: georepl
-        {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
+      labels: {{- include "georepl.labels" (dict "root" . "labels" .Values.podLabels) | nindent 8 }}
+      {{- /* A reload could apply most changes, but only a restart lets a bad one fail the upgrade. */}}
+      {{- $checksum := dict "checksum/config" (include "georepl.config" . | sha256sum) }}
+      {{- $container := dict "kubectl.kubernetes.io/default-container" "georepl" }}
+      annotations: {{- include "georepl.merged" (list $container .Values.commonAnnotations .Values.podAnnotations $checksum) | nindent 8 }}
     spec:
       automountServiceAccountToken: false
       # Their variables would start with GEOREPL_.
