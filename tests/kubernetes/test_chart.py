@@ -32,6 +32,7 @@ def test_three_values_suffice_and_the_version_is_the_workspaces(helm, render):
         ({"resources": {"limits": {"memory": "512m"}}}, "at least 512Mi"),
         ({"resources": {"limits": {"memory": "256Mi"}}}, "at least 512Mi"),
         ({"resources": {"limits": None}}, "set memoryBudget"),
+        ({"serviceAccount": {"name": "a"}, "serviceAccountName": "b"}, "set only one"),
         ({"match": []}, "match needs"),
         ({"source": {"address": ""}}, "source.address needs"),
         ({"remote": {"address": "pulsar://east:6650#east"}}, "remote.address needs"),
@@ -132,7 +133,9 @@ def test_every_value_is_accepted_by_the_api_server_and_the_daemon(api, node, clu
         "podLabels": {"c": "d"},
         "nodeSelector": {"e": "f"},
         "tolerations": [{"operator": "Exists"}],
-        "serviceAccountName": "default",
+        "commonLabels": {"g": "h"},
+        "commonAnnotations": {"i": "j"},
+        "serviceAccount": {"create": True, "annotations": {"k": "l"}},
         "extraVolumes": [{"name": "extra", "emptyDir": {}}],
         "extraVolumeMounts": [{"name": "extra", "mountPath": "/extra"}],
     }

@@ -71,7 +71,8 @@ def test_overrides_name_every_object_and_reference(render, release, values, name
     ],
 )
 def test_aliases_share_no_name_and_no_selector(api, helm, release, aliases):
-    values = {alias: {**MINIMAL, **MONITORED, **own, "match": f"{alias}/*"} for alias, own in aliases.items()}
+    shared = {**MINIMAL, **MONITORED, "serviceAccount": {"create": True}}
+    values = {alias: {**shared, **own, "match": f"{alias}/*"} for alias, own in aliases.items()}
     objects = helm.objects({}, release, **helm.parent([{"alias": alias} for alias in aliases], values))
     groups = {}
     for manifest in objects:

@@ -1,5 +1,6 @@
 """The values that Helm charts usually have."""
 
+import pytest
 from chart import MONITORED, pod_of
 
 
@@ -20,3 +21,31 @@ def test_common_labels_and_annotations_reach_every_object_but_no_selector(render
         assert (annotations["owner"], annotations["backup"]) == ("a: b\nc", "false" if kind == "Pod" else "true")
     for kind in ("StatefulSet", "Service", "ServiceMonitor"):
         assert objects[kind]["spec"]["selector"] == plain[kind]["spec"]["selector"]
+
+
+@pytest.mark.parametrize(
+    ("values", "used", "is_created"),
+    [
+        ({}, None, False),
+        ({"serviceAccount": {"create": True}}, "georepl", True),
+        ({"serviceAccount": {"create": True, "name": "own"}}, "own", True),
+        ({"serviceAccount": {"create": True}, "serviceAccountName": "own"}, "own", True),
+        ({"serviceAccount": {"name": "own"}}, "own", False),
+        ({"serviceAccount": {"name": "own"}, "serviceAccountName": "own"}, "own", False),
+    ],
+)
+def test_pods_use_the_service_account_without_its_token(render, values, used, is_created):
+    objects = render(values)
+    spec = pod_of(objects)["spec"]
+    assert (spec.get("serviceAccountName"), spec["automountServiceAccountToken"]) == (used, False)
+    assert ("ServiceAccount" in objects) == is_created
+    if is_created:
+        account = objects["ServiceAccount"]
+        assert (account["metadata"]["name"], account["automountServiceAccountToken"]) == (used, False)
+
+
+def test_service_account_takes_annotations_and_can_mount_its_token(render):
+    account = {"create": True, "annotations": {"role": "a"}, "automount": True}
+    objects = render({"serviceAccount": account, "commonAnnotations": {"owner": "b"}})
+    assert objects["ServiceAccount"]["metadata"]["annotations"] == {"role": "a", "owner": "b"}
+    assert pod_of(objects)["spec"]["automountServiceAccountToken"] is True

@@ -121,7 +121,18 @@ tolerations: []
 affinity: {}
 topologySpreadConstraints: []
 priorityClassName: ""
+
+serviceAccount:
+  create: false
+  # The default is the objects' name with create, and otherwise the namespace's default account.
+  name: ""
+  # For the account that the chart creates.
+  annotations: {}
+  # Mounts the account's token. georepl does not use the Kubernetes API.
+  automount: false
+# The same as serviceAccount.name.
 serviceAccountName: ""
+
 # For other secrets, which an address names as file:PATH.
 extraVolumes: []
 extraVolumeMounts: []

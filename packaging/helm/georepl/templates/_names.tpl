@@ -101,6 +101,14 @@ annotations: {{- include "georepl.merged" (list .root.Values.commonAnnotations .
 {{- end }}
 {{- end -}}
 
+{{/* Empty for the namespace's default service account. */}}
+{{- define "georepl.serviceAccountName" -}}
+{{- $account := .Values.serviceAccount | default dict -}}
+{{- $names := list $account.name .Values.serviceAccountName | compact | uniq -}}
+{{- if gt (len $names) 1 }}{{ fail "serviceAccount.name and serviceAccountName differ; set only one" }}{{ end -}}
+{{- if $names }}{{ first $names }}{{ else if $account.create }}{{ include "georepl.name" . }}{{ end -}}
+{{- end -}}
+
 {{- define "georepl.tokenSecret" -}}
 {{- .Values.http.tokenSecret.name | default (printf "%s-monitor" (include "georepl.name" .)) -}}
 {{- end -}}

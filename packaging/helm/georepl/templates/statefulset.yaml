@@ -18,13 +18,16 @@ spec:
       {{- $container := dict "kubectl.kubernetes.io/default-container" "georepl" }}
       annotations: {{- include "georepl.merged" (list $container .Values.commonAnnotations .Values.podAnnotations $checksum) | nindent 8 }}
     spec:
-      automountServiceAccountToken: false
+      {{- with include "georepl.serviceAccountName" . }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
+      automountServiceAccountToken: {{ (.Values.serviceAccount).automount | default false }}
       # Their variables would start with GEOREPL_.
       enableServiceLinks: false
       # The daemon's shutdown takes at most 30 s.
       terminationGracePeriodSeconds: 45
       securityContext: {{- toYaml .Values.podSecurityContext | nindent 8 }}
-      {{- range $key := list "imagePullSecrets" "nodeSelector" "tolerations" "affinity" "topologySpreadConstraints" "priorityClassName" "serviceAccountName" }}
+      {{- range $key := list "imagePullSecrets" "nodeSelector" "tolerations" "affinity" "topologySpreadConstraints" "priorityClassName" }}
       {{- with get $.Values $key }}{{ dict $key . | toYaml | nindent 6 }}{{ end }}
       {{- end }}
       containers:
