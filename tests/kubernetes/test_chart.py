@@ -33,6 +33,7 @@ def test_three_values_suffice_and_the_version_is_the_workspaces(helm, render):
         ({"resources": {"limits": {"memory": "256Mi"}}}, "at least 512Mi"),
         ({"resources": {"limits": None}}, "set memoryBudget"),
         ({"serviceAccount": {"name": "a"}, "serviceAccountName": "b"}, "set only one"),
+        ({"image": {"digest": "0a" * 32}}, "digest"),
         ({"match": []}, "match needs"),
         ({"source": {"address": ""}}, "source.address needs"),
         ({"remote": {"address": "pulsar://east:6650#east"}}, "remote.address needs"),

@@ -1,7 +1,7 @@
 """The values that Helm charts usually have."""
 
 import pytest
-from chart import MONITORED, pod_of
+from chart import MONITORED, container_of, pod_of
 
 
 def test_common_labels_and_annotations_reach_every_object_but_no_selector(render):
@@ -49,3 +49,9 @@ def test_service_account_takes_annotations_and_can_mount_its_token(render):
     objects = render({"serviceAccount": account, "commonAnnotations": {"owner": "b"}})
     assert objects["ServiceAccount"]["metadata"]["annotations"] == {"role": "a", "owner": "b"}
     assert pod_of(objects)["spec"]["automountServiceAccountToken"] is True
+
+
+def test_digest_replaces_the_tag(render):
+    digest = "sha256:" + "0a" * 32
+    image = {"repository": "registry.example:5000/georepl", "tag": "1", "digest": digest}
+    assert container_of(render({"image": image}))["image"] == f"registry.example:5000/georepl@{digest}"

@@ -61,6 +61,8 @@ image:
   repository: georepl
   # The default is the chart's appVersion.
   tag: ""
+  # sha256: and 64 hexadecimal digits. A digest replaces the tag.
+  digest: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 

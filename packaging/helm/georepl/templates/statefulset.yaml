@@ -32,7 +32,11 @@ spec:
       {{- end }}
       containers:
         - name: georepl
+          {{- if .Values.image.digest }}
+          image: {{ printf "%s@%s" .Values.image.repository .Values.image.digest | quote }}
+          {{- else }}
           image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+          {{- end }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           args: [run, --watch, --shards, {{ int .Values.shards | quote }}, --ordinal, $(POD_NAME)]
           env:
