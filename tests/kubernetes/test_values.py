@@ -1,7 +1,7 @@
 """The values that Helm charts usually have."""
 
 import pytest
-from chart import MONITORED, container_of, pod_of
+from chart import MONITORED, config_of, container_of, pod_of
 
 
 def test_common_labels_and_annotations_reach_every_object_but_no_selector(render):
@@ -55,3 +55,19 @@ def test_digest_replaces_the_tag(render):
     digest = "sha256:" + "0a" * 32
     image = {"repository": "registry.example:5000/georepl", "tag": "1", "digest": digest}
     assert container_of(render({"image": image}))["image"] == f"registry.example:5000/georepl@{digest}"
+
+
+def test_extra_variables_follow_the_charts_own(render):
+    variables = [{"name": "A", "value": "$(POD_NAME): 1"}, {"name": "B", "valueFrom": {"fieldRef": {"fieldPath": "c"}}}]
+    sources = [{"secretRef": {"name": "tokens"}, "prefix": "PULSAR_"}]
+    container = container_of(render({"extraEnv": variables, "extraEnvFrom": sources}))
+    assert container["env"] == container_of(render({}))["env"] + variables
+    assert container["envFrom"] == sources
+
+
+@pytest.mark.parametrize(
+    "values", [{"extraEnv": [{"name": "JWT", "value": "a"}]}, {"extraEnvFrom": [{"secretRef": {"name": "tokens"}}]}]
+)
+def test_address_can_name_an_extra_variable(render, values):
+    address = "pulsar://w?admin=http://w&token=env:JWT#west"
+    assert config_of(render({**values, "source": {"address": address}}))["source"] == address

@@ -135,6 +135,10 @@ serviceAccount:
 # The same as serviceAccount.name.
 serviceAccountName: ""
 
+# The container's env and envFrom, such as [{name: RUST_LOG, value: info}] and [{secretRef: {name: tokens}}].
+# An address can name a variable as env:NAME. A changed Secret reaches a variable only after a restart.
+extraEnv: []
+extraEnvFrom: []
 # For other secrets, which an address names as file:PATH.
 extraVolumes: []
 extraVolumeMounts: []

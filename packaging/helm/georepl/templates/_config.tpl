@@ -17,6 +17,19 @@ The pod has each in /etc/georepl/SIDE-OPTION.
 {{- toYaml $set -}}
 {{- end -}}
 
+{{/*
+Takes the root and a text. Returns "true" if the text refers to a secret that the pod can have:
+a file by its absolute path, or a variable of extraEnv or extraEnvFrom.
+*/}}
+{{- define "georepl.isSecretReference" -}}
+{{- $isReference := hasPrefix "file:/" .text -}}
+{{- if and (hasPrefix "env:" .text) .root.Values.extraEnvFrom }}{{ $isReference = true }}{{ end -}}
+{{- range .root.Values.extraEnv -}}
+  {{- if eq $.text (printf "env:%s" .name) }}{{ $isReference = true }}{{ end -}}
+{{- end -}}
+{{- if $isReference }}true{{ end -}}
+{{- end -}}
+
 {{/* The address of "source" or "remote", with its Secrets. An error never repeats it, because it may have a token. */}}
 {{- define "georepl.address" -}}
 {{- $cluster := get .root.Values .side -}}
@@ -25,8 +38,8 @@ The pod has each in /etc/georepl/SIDE-OPTION.
   {{- fail (printf "%s.address needs the service URL, the admin URL and the cluster's name, as in pulsar://host:6650?admin=http://host:8080#name" $side) -}}
 {{- end -}}
 {{- range regexFindAll `[?&](token|ca|cert|key|oauth2-credentials)=[^&#]*` $cluster.address -1 -}}
-  {{- if not (regexMatch `^[^=]*=file:/` .) -}}
-    {{- fail (printf "%s.address has a secret or a local file; put it in a Secret, and name that in %s.tokenSecret, caSecret, clientCertificateSecret or oauth2Secret" $side $side) -}}
+  {{- if not (include "georepl.isSecretReference" (dict "root" $.root "text" (regexReplaceAll `^[^=]*=` . ""))) -}}
+    {{- fail (printf "%s.address has a secret, a local file or a variable that extraEnv lacks; put it in a Secret, and name that in %s.tokenSecret, caSecret, clientCertificateSecret or oauth2Secret" $side $side) -}}
   {{- end -}}
 {{- end -}}
 {{- $parts := splitList "#" $cluster.address -}}

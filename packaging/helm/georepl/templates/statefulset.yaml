@@ -48,6 +48,15 @@ spec:
             {{- end }}
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            {{- range .Values.extraEnv }}
+            {{- if has .name (list "GEOREPL_CONFIG" "GEOREPL_MATCH" "GEOREPL_EXCEPT" "POD_NAME") }}
+              {{- fail (printf "extraEnv has %s, which the chart sets; remove it" .name) }}
+            {{- end }}
+            {{- list . | toYaml | nindent 12 }}
+            {{- end }}
+          {{- with .Values.extraEnvFrom }}
+          envFrom: {{- toYaml . | nindent 12 }}
+          {{- end }}
           ports:
             - {name: http, containerPort: {{ .Values.http.port }}}
           livenessProbe:
