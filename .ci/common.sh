@@ -51,8 +51,7 @@ require_disk_space() {
 
 # Downloads BookKeeper and Pulsar, so that no test waits for the network.
 fetch_servers() {
-    fetch_jdks
-    require mvn maven
+    fetch_java
     require curl curl
     tests/rig/bookkeeper/rig fetch
     tests/rig/pulsar/rig fetch
@@ -66,9 +65,12 @@ fetch_pulsar() {
 }
 
 # The default releases run on JDK 25, and older ones on JDK 17.
-fetch_jdks() {
+fetch_java() {
     fetch_jdk 25
     fetch_jdk 17
+    # Tests call jar and keytool.
+    PATH=$PATH:$JAVA25_HOME/bin
+    require_conda mvn maven
 }
 
 # Exports JAVA<major>_HOME for the rigs. A JDK that is not installed comes from conda-forge, because Debian 12 has no JDK 25.
