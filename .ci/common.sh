@@ -49,10 +49,13 @@ require_disk_space() {
     done
 }
 
-# Downloads BookKeeper and Pulsar, so that no test waits for the network.
+# Installs the programs that tests with real servers call. Downloads BookKeeper and Pulsar, so that no test waits for
+# the network.
 fetch_servers() {
     fetch_java
     require curl curl
+    require faketime faketime
+    require promtool --no-install-recommends prometheus
     tests/rig/bookkeeper/rig fetch
     tests/rig/pulsar/rig fetch
     # Each is started only a few times, which does not pay for a class archive.
@@ -93,7 +96,7 @@ fetch_node_tools() {
         npm ci --prefix tests/browser --silent --ignore-scripts --no-audit --no-fund
 }
 
-# The programs of the tests that are marked "needs tools", and of some with real servers.
+# The programs of the tests that are marked "needs tools".
 fetch_tools() {
     require faketime faketime
     require chromium --no-install-recommends chromium
