@@ -140,6 +140,8 @@ def test_every_value_is_accepted_by_the_api_server_and_the_daemon(api, node, clu
         "commonLabels": {"g": "h"},
         "commonAnnotations": {"i": "j"},
         "serviceAccount": {"create": True, "annotations": {"k": "l"}},
+        "extraEnv": [{"name": "ADMIN_TOKEN", "value": "an-admin-token-of-the-operator"}],
+        "extraConfig": {"http": {"token": "env:ADMIN_TOKEN"}, "rule": [{"match": "logs/*", "messages_per_second": 9}]},
         "extraVolumes": [{"name": "extra", "emptyDir": {}}],
         "extraVolumeMounts": [{"name": "extra", "mountPath": "/extra"}],
     }
@@ -159,5 +161,6 @@ def test_every_value_is_accepted_by_the_api_server_and_the_daemon(api, node, clu
     pod = until("the pod", lambda: node.pods.get("georepl-0"))
     metrics = until("the metrics", lambda: pod.get("/metrics", token, "https"))
     assert "georepl_ready 0" in metrics and pod.passes("livenessProbe")
-    assert "1 remote, 1 rule" in run(*pod.exec_prefix(), "georepl", "run", "--check")
+    assert pod.get("/metrics", "an-admin-token-of-the-operator", "https")
+    assert "1 remote, 2 rules" in run(*pod.exec_prefix(), "georepl", "run", "--check")
     assert "has reloaded" in run(*pod.exec_prefix(), "georepl", "reload")

@@ -89,6 +89,19 @@ http:
   # Of the type kubernetes.io/tls. It turns HTTPS on.
   certificateSecret: {name: ""}
 
+# The other keys of the daemon's configuration file, with their names and tables. The chart refuses a
+# key that one of the values above sets. For example:
+#   shutdown_timeout: 2m
+#   limits: {metric_topics: 5000}
+#   remote:
+#     east: {window_entries: 10000}
+#   rule:
+#     # Without match, the keys are added to the chart's rule.
+#     - {idle_timeout: 5m}
+#     # With match, a further rule precedes the chart's rule.
+#     - {match: logs/*, ttl: 1h}
+extraConfig: {}
+
 # These two need the Prometheus Operator. Its Prometheus usually selects them by a label.
 serviceMonitor:
   enabled: false

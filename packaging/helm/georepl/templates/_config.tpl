@@ -86,7 +86,7 @@ a file by its absolute path, or a variable of extraEnv or extraEnvFrom.
 {{- if not $values.match }}{{ fail "match needs a topic pattern, such as shop/*" }}{{ end -}}
 {{- $rule := dict "match" $values.match "to" $name "start" $values.start "forward" $values.forward -}}
 {{- with $values.except }}{{ $_ := set $rule "except" . }}{{ end -}}
-{{- if $values.replicate }}{{ $_ := set $config "rule" (list $rule) }}{{ end -}}
+{{- $_ := set $config "rule" (list $rule) -}}
 
 {{- $http := dict
   "listen" (printf "%s:%d" $values.http.host (int $values.http.port))
@@ -100,5 +100,8 @@ a file by its absolute path, or a variable of extraEnv or extraEnvFrom.
 {{- with $values.log.level }}{{ $_ := set $log "level" . }}{{ end -}}
 {{- $_ := set $config "log" $log -}}
 {{- $_ := set $config "limits" (dict "memory" (include "georepl.memoryBudget" .)) -}}
+
+{{- include "georepl.addExtraConfig" (dict "root" . "config" $config) -}}
+{{- if not $values.replicate }}{{ $_ := unset $config "rule" }}{{ end -}}
 {{- toToml $config -}}
 {{- end -}}

@@ -24,8 +24,7 @@ spec:
       automountServiceAccountToken: {{ (.Values.serviceAccount).automount | default false }}
       # Their variables would start with GEOREPL_.
       enableServiceLinks: false
-      # The daemon's shutdown takes at most 30 s.
-      terminationGracePeriodSeconds: 45
+      terminationGracePeriodSeconds: {{ include "georepl.gracePeriod" . }}
       securityContext: {{- toYaml .Values.podSecurityContext | nindent 8 }}
       {{- range $key := list "imagePullSecrets" "nodeSelector" "tolerations" "affinity" "topologySpreadConstraints" "priorityClassName" }}
       {{- with get $.Values $key }}{{ dict $key . | toYaml | nindent 6 }}{{ end }}
@@ -42,10 +41,10 @@ spec:
           env:
             # Commands in `kubectl exec` take the clusters and the topics from these three.
             - {name: GEOREPL_CONFIG, value: /etc/georepl/georepl.toml}
-            {{- range $key := list "match" "except" }}
-            - name: GEOREPL_{{ upper $key }}
-              value: {{ get $.Values $key | join "\n" | replace "$" "$$" | quote }}
-            {{- end }}
+            - name: GEOREPL_MATCH
+              value: {{ include "georepl.match" . | replace "$" "$$" | quote }}
+            - name: GEOREPL_EXCEPT
+              value: {{ join "\n" .Values.except | replace "$" "$$" | quote }}
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             {{- range .Values.extraEnv }}
