@@ -32,6 +32,12 @@ class Guide:
         assert commands
         return [it for it in commands if not it.startswith("docker ")]
 
+    @staticmethod
+    def example(heading: str) -> str:
+        """The first YAML block under a subsection's heading."""
+        page = (ROOT / "docs/operations/kubernetes.md").read_text()
+        return page.split(f"\n### {heading}\n")[1].split("```yaml\n")[1].split("```")[0]
+
     def spawn(self, command):
         if entered := re.match(r"kubectl exec (?:-it )?(\S+) -- ", command):
             command = f"{shlex.join(self.node.pods[entered[1]].exec_prefix())} {command[entered.end() :]}"

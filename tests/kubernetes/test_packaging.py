@@ -5,7 +5,8 @@ import shutil
 import pytest
 import yaml
 from chart import MINIMAL, MONITORED, config_of, pod_of
-from common import CHART, ROOT
+from common import CHART, ROOT, run
+from guide import Guide
 
 # The generated monitoring token differs in each rendering.
 STABLE = {**MONITORED, "http": {"tokenSecret": {"name": "monitor"}}}
@@ -95,3 +96,15 @@ def test_aliases_share_no_name_and_no_selector(api, helm, release, aliases):
         assert selected(monitored, lambda other: other["Service"]) == [name]
     built_in = [manifest for manifest in objects if not manifest["apiVersion"].startswith("monitoring.")]
     api.run("kubectl", "create", "--dry-run=server", "--validate=strict", "-f", "-", input=yaml.safe_dump_all(built_in))
+
+
+def test_guides_parent_chart_renders_the_guides_configuration(helm, tmp_path):
+    shutil.copytree(CHART, tmp_path / "georepl")
+    parent = tmp_path / "platform"
+    parent.mkdir()
+    (parent / "Chart.yaml").write_text(Guide.example("Use the chart as a dependency"))
+    run("helm", "dependency", "update", cwd=parent, env=helm.env)
+    north = {**MINIMAL, **yaml.safe_load(Guide.example("Other keys of the configuration")), "enabled": True}
+    objects = helm.render({"north": north, "south": {"enabled": False}}, "dr", chart=parent, required={})
+    assert objects["StatefulSet"]["metadata"]["name"] == "dr-north"
+    assert [rule["match"] for rule in config_of(objects)["rule"]] == ["logs/*", "shop/*"]
