@@ -12,8 +12,9 @@ from common import free_port, isolated_env, run, until
 
 
 class ControlPlane:
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, feature_gates: str = "") -> None:
         self.directory = directory
+        self.feature_gates = f"--feature-gates={feature_gates}"
         self.processes: list[subprocess.Popen[bytes]] = []
         self.port = free_port()
         self.token = secrets.token_hex(16)
@@ -34,6 +35,7 @@ class ControlPlane:
         )
         self.spawn(
             "kube-apiserver",
+            self.feature_gates,
             f"--etcd-servers={etcd}",
             "--bind-address=127.0.0.1",
             "--advertise-address=127.0.0.1",
@@ -59,6 +61,7 @@ class ControlPlane:
         self.run("kubectl", "label", "namespace", "default", "pod-security.kubernetes.io/enforce=restricted")
         self.spawn(
             "kube-controller-manager",
+            self.feature_gates,
             f"--kubeconfig={self.kubeconfig}",
             "--secure-port=0",
             "--leader-elect=false",

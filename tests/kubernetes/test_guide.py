@@ -103,11 +103,12 @@ def test_failover_needs_no_source_and_stranded_messages_arrive(api, node, cluste
     clusters.rig("stop", "west")
     try:
         guide.run("kubectl scale statefulset georepl --replicas 2")
-        pod = until("a pod", lambda: node.pods.get("georepl-0"))
+        # Any pod can run the command for all shards.
+        pod = until("a pod", lambda: node.pods.get("georepl-1"))
         until("its start", lambda: pod.passes("livenessProbe"))
         assert not pod.passes("readinessProbe")
         [failover] = guide.commands("Fail over")
-        assert "FAILED OVER: 4 partitions" in guide.run(failover)
+        assert "FAILED OVER: 4 partitions" in guide.run(failover.replace("georepl-0", "georepl-1"))
         consumed += orders.consume("east", 200)
     finally:
         clusters.rig("start", "west")

@@ -7,6 +7,7 @@ spec:
   serviceName: {{ quote $name }}
   replicas: {{ int .Values.shards }}
   # The shards are independent. With OrderedReady, a rollback would wait for the broken pod forever.
+  # With the feature gate MaxUnavailableStatefulSet, a rollback waits anyway until that pod is deleted.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {{- include "georepl.selector" . | nindent 6 }}
