@@ -1,4 +1,4 @@
-//! A copy of what is committed, in which a mutant is built and tried.
+//! A copy of what is committed, in which tests are built and run with and without a mutant.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -8,12 +8,7 @@ use std::{io, thread};
 
 use serde_json::Value;
 
-use crate::patch::{Catcher, Mutant};
-use crate::report::{Outcome, Row, Trace};
-
-/// How long a test may run. None that catches a mutant takes nearly so long; one that hangs has
-/// caught nothing, unless it has a bound of its own and fails by it.
-const TEST_TIME_MAX: Duration = Duration::from_secs(300);
+use crate::patch::{Build, Mutant};
 
 /// How often a test that runs is looked at.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -28,6 +23,19 @@ pub(crate) struct Copy {
     folder: PathBuf,
     target_dir: PathBuf,
 }
+
+/// How a run of one test ended. The texts are the test's output.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Ending {
+    Passed,
+    Failed(String),
+    TimedOut(String),
+    /// The name selects no test, or the process ended without a result.
+    NoResult(String),
+}
+
+/// The diagnostics of git or cargo about a patch or code that they refuse.
+pub(crate) type Refusal = String;
 
 /// Why there is no copy, or nothing can be run in it.
 #[derive(Debug, thiserror::Error)]
@@ -66,37 +74,29 @@ impl Copy {
         }
         succeed(copy.git(&["fetch", "--quiet"]).arg(root).arg("HEAD"))?;
         succeed(&mut copy.git(&["checkout", "--quiet", "--force", "FETCH_HEAD"]))?;
+        copy.restore()?;
         Ok(copy)
     }
 
-    /// Makes the change, builds the test, runs it, and takes the change back.
-    pub(crate) fn try_out(&self, mutant: Mutant) -> Result<Row, Error> {
-        let begun = Instant::now();
-        let outcome = self.outcome(&mutant)?;
+    pub(crate) fn apply(&self, mutant: &Mutant) -> Result<Result<(), Refusal>, Error> {
+        Ok(attempt(self.git(&["apply"]).arg(&mutant.path))?.map(drop))
+    }
+
+    /// Takes a mutant back. Also removes the files that a test has left, such as the failing cases of proptest.
+    pub(crate) fn restore(&self) -> Result<(), Error> {
         succeed(&mut self.git(&["checkout", "--quiet", "."]))?;
-        Ok(Row { mutant, outcome, seconds: begun.elapsed().as_secs_f64() })
+        succeed(&mut self.git(&["clean", "--quiet", "--force", "-d"]))?;
+        Ok(())
     }
 
-    fn outcome(&self, mutant: &Mutant) -> Result<Outcome, Error> {
-        match succeed(self.git(&["apply"]).arg(&mutant.path)) {
-            Ok(_) => {}
-            Err(Error::Command { output, .. }) => return Ok(Outcome::DoesNotFit(output)),
-            Err(error) => return Err(error),
-        }
-        // Apart from running it, so that a mutant that does not compile is not taken for one that was caught.
-        let built = match succeed(&mut self.build(mutant)) {
-            Ok(messages) => messages,
-            Err(Error::Command { output, .. }) => return Ok(Outcome::DoesNotBuild(output)),
-            Err(error) => return Err(error),
-        };
-        match executable(&built) {
-            Some(built) => self.run(&built, mutant),
-            None => Ok(Outcome::DoesNotRun("cargo names no executable of the test".into())),
-        }
+    /// Builds the copy as it is now. The next build may replace the executable.
+    pub(crate) fn build(&self, build: Build<'_>) -> Result<Result<Executable, Refusal>, Error> {
+        let unnamed = || "cargo names no executable of the test".to_owned();
+        let messages = attempt(&mut self.cargo(build))?;
+        Ok(messages.and_then(|messages| executable(&messages).ok_or_else(unnamed)))
     }
 
-    fn build(&self, mutant: &Mutant) -> Command {
-        let Catcher { package, target, .. } = &mutant.catcher;
+    fn cargo(&self, Build { opt_level, package, target }: Build<'_>) -> Command {
         let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
         cargo
             .args(["test", "--quiet", "--no-run", "--message-format", "json-render-diagnostics"])
@@ -109,7 +109,7 @@ impl Copy {
             .env("CARGO_TARGET_DIR", &self.target_dir);
         for package in PACKAGES {
             let profile = format!("profile.test.package.{package}");
-            cargo.arg("--config").arg(format!("{profile}.opt-level={}", mutant.opt_level));
+            cargo.arg("--config").arg(format!("{profile}.opt-level={opt_level}"));
             // Cargo tells packages in one place of their workspaces apart by their profiles alone: with one of the
             // workspace's own, a mutant would be taken there for what it was made from.
             cargo.arg("--config").arg(format!("{profile}.codegen-units=255"));
@@ -118,7 +118,13 @@ impl Copy {
         cargo
     }
 
-    fn run(&self, test: &Executable, mutant: &Mutant) -> Result<Outcome, Error> {
+    /// Runs the test that `mutant` names, for at most `limit`.
+    pub(crate) fn run(
+        &self,
+        test: &Executable,
+        mutant: &Mutant,
+        limit: Duration,
+    ) -> Result<Ending, Error> {
         let log = self.target_dir.join("mutants/test.log");
         let file = File::create(&log).map_err(Error::io(log.display()))?;
         let other = file.try_clone().map_err(Error::io(log.display()))?;
@@ -132,11 +138,9 @@ impl Copy {
             .stderr(other)
             .spawn()
             .map_err(Error::io(test.path.display()))?;
-        let Some(status) = wait(&mut child).map_err(Error::io(test.path.display()))? else {
-            return Ok(Outcome::Hangs);
-        };
+        let status = wait(&mut child, limit).map_err(Error::io(test.path.display()))?;
         let output = fs::read(&log).map_err(Error::io(log.display()))?;
-        Ok(judge(status, &String::from_utf8_lossy(&output), mutant.rule.as_deref()))
+        Ok(ending(status, String::from_utf8_lossy(&output).into_owned()))
     }
 
     fn git(&self, args: &[&str]) -> Command {
@@ -147,9 +151,9 @@ impl Copy {
 }
 
 /// How it ended, unless it took too long.
-fn wait(child: &mut Child) -> io::Result<Option<ExitStatus>> {
+fn wait(child: &mut Child, limit: Duration) -> io::Result<Option<ExitStatus>> {
     let begun = Instant::now();
-    while begun.elapsed() < TEST_TIME_MAX {
+    while begun.elapsed() < limit {
         if let Some(status) = child.try_wait()? {
             return Ok(Some(status));
         }
@@ -160,27 +164,22 @@ fn wait(child: &mut Child) -> io::Result<Option<ExitStatus>> {
     Ok(None)
 }
 
-/// What the test's end says of the mutant, which breaks `rule`.
-fn judge(status: ExitStatus, output: &str, rule: Option<&str>) -> Outcome {
-    let ended = |how: &str| output.lines().any(|line| line.starts_with(how));
-    if ended("test result: FAILED. 0 passed; 1 failed") && !status.success() {
-        let trace = Trace::find(output);
-        // As when a bound of the exploration is met, or a situation that it must see does not occur.
-        let is_broken = |rule| trace.as_ref().is_some_and(|trace| trace.rule.starts_with(rule));
-        if rule.is_none_or(is_broken) {
-            Outcome::Caught(trace)
-        } else {
-            Outcome::FailsOtherwise(output.to_owned())
+/// A test that was killed at its time limit has no `status`.
+fn ending(status: Option<ExitStatus>, output: String) -> Ending {
+    let Some(status) = status else { return Ending::TimedOut(output) };
+    // A test that starts its own executable may print the results of those processes first.
+    let result = output.lines().rev().find_map(|line| line.strip_prefix("test result: "));
+    match result {
+        Some(result) if status.success() && result.starts_with("ok. 1 passed;") => Ending::Passed,
+        Some(result) if !status.success() && result.starts_with("FAILED. 0 passed; 1 failed;") => {
+            Ending::Failed(output)
         }
-    } else if ended("test result: ok. 1 passed") && status.success() {
-        Outcome::Survives
-    } else {
-        Outcome::DoesNotRun(format!("{status}\n{output}"))
+        _ => Ending::NoResult(format!("{status}\n{output}")),
     }
 }
 
 /// The test that cargo has built.
-struct Executable {
+pub(crate) struct Executable {
     path: PathBuf,
     /// The folder of its package, in which cargo runs it.
     package: PathBuf,
@@ -195,6 +194,15 @@ fn executable(messages: &str) -> Option<Executable> {
         let manifest = Path::new(message["manifest_path"].as_str()?);
         is_test.then(|| Executable { path, package: manifest.with_file_name("") })
     })
+}
+
+/// Like [`succeed`], for a command whose failure is a finding about the code or the patch.
+fn attempt(command: &mut Command) -> Result<Result<String, Refusal>, Error> {
+    match succeed(command) {
+        Ok(output) => Ok(Ok(output)),
+        Err(Error::Command { output, .. }) => Ok(Err(output)),
+        Err(error) => Err(error),
+    }
 }
 
 /// Runs it to its end. Returns what it wrote to its standard output.
@@ -216,23 +224,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_failure_of_exactly_this_test_has_caught_a_mutant() {
+    fn only_the_last_result_of_exactly_one_test_is_a_pass_or_a_failure() {
         let (passed, failed) = (ExitStatus::from_raw(0), ExitStatus::from_raw(101 << 8));
         let aborted = ExitStatus::from_raw(6);
         let failure = "test x ... FAILED\n\ntest result: FAILED. 0 passed; 1 failed; 0 ignored\n";
-        assert_eq!(judge(failed, failure, None), Outcome::Caught(None));
-        let failed_otherwise = judge(failed, failure, Some("S6"));
-        assert!(matches!(failed_otherwise, Outcome::FailsOtherwise(_)), "no rule is named");
-        let broken = format!("S6: lost (after 3 steps)\n{failure}");
-        let trace = Trace { rule: "S6: lost".into(), steps: 3 };
-        assert_eq!(judge(failed, &broken, Some("S6")), Outcome::Caught(Some(trace)));
-        let of_another = judge(failed, &broken, Some("S1"));
-        assert!(matches!(of_another, Outcome::FailsOtherwise(_)), "another rule is broken");
         let success = "test x ... ok\n\ntest result: ok. 1 passed; 0 failed; 0 ignored\n";
-        assert_eq!(judge(passed, success, None), Outcome::Survives);
+        assert_eq!(ending(Some(failed), failure.into()), Ending::Failed(failure.into()));
+        assert_eq!(ending(Some(passed), success.into()), Ending::Passed);
+        assert_eq!(ending(None, success.into()), Ending::TimedOut(success.into()));
         let nothing = "test result: ok. 0 passed; 0 failed; 0 ignored; 9 filtered out\n";
-        for (status, output) in [(passed, nothing), (aborted, "memory"), (failed, success)] {
-            assert!(matches!(judge(status, output, None), Outcome::DoesNotRun(_)), "{output}");
+        let nested = format!("{success}{nothing}");
+        let others = [(passed, nothing), (passed, &nested), (aborted, "memory"), (failed, success)];
+        for (status, output) in others {
+            assert!(matches!(ending(Some(status), output.into()), Ending::NoResult(_)), "{output}");
         }
     }
 

@@ -1,5 +1,5 @@
 //! Tests the tests: brings known faults back, one at a time and in a copy of what is committed, and expects the test
-//! that each of them names to fail.
+//! that each of them names to fail. That test must first pass without the fault.
 //!
 //! Each fault is a patch beside this file. It takes away everything that the code has against the fault, and names the
 //! test that must fail in its header ([`patch`]). The code has no switches for faults.
@@ -7,20 +7,20 @@
 mod copy;
 mod patch;
 mod report;
+mod trial;
 
 use std::io::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Parser as _;
-use indicatif::{ProgressBar, ProgressStyle};
 
 use copy::Copy;
-use patch::Mutant;
 use report::Row;
+use trial::Limits;
 
 /// Brings known faults back, one at a time and in a copy of what is committed, and expects the test that each of them
-/// names to fail.
+/// names to fail. That test must first pass without the fault.
 #[derive(clap::Parser)]
 #[command(name = "mutants", after_help = EXAMPLES)]
 struct Args {
@@ -66,7 +66,9 @@ fn main() -> ExitCode {
     } else {
         let set = || std::env::var_os("CARGO_TARGET_DIR").map(PathBuf::from);
         let target_dir = args.target_dir.or_else(set).unwrap_or_else(|| root.join("target"));
-        match try_all(chosen, &root, &target_dir) {
+        let copy = Copy::make(&root, &target_dir);
+        let log = &mut std::io::stderr();
+        match copy.and_then(|copy| trial::try_all(chosen, &copy, Limits::DEFAULT, log)) {
             Ok(rows) => rows,
             Err(error) => return fail(1, &error.to_string()),
         }
@@ -75,34 +77,6 @@ fn main() -> ExitCode {
     // Whoever reads may have gone.
     let _ = writeln!(std::io::stdout(), "{text}");
     ExitCode::from(u8::from(rows.iter().any(Row::is_wrong)))
-}
-
-fn try_all(
-    mut mutants: Vec<Mutant>,
-    root: &Path,
-    target_dir: &Path,
-) -> Result<Vec<Row>, copy::Error> {
-    // Those that build the same things one after the other.
-    mutants.sort_by(|a, b| a.builds().cmp(&b.builds()));
-    let copy = Copy::make(root, target_dir)?;
-    let bar = progress(mutants.len());
-    let mut rows = Vec::new();
-    for mutant in mutants {
-        bar.set_message(mutant.name.clone());
-        let row = copy.try_out(mutant)?;
-        bar.suspend(|| report::line(&row));
-        rows.push(row);
-        bar.inc(1);
-    }
-    bar.finish_and_clear();
-    rows.sort_by(|a, b| a.mutant.name.cmp(&b.mutant.name));
-    Ok(rows)
-}
-
-/// Hidden where there is no terminal.
-fn progress(mutants: usize) -> ProgressBar {
-    let style = ProgressStyle::with_template("{wide_bar} {pos} of {len}, {elapsed}: {msg}");
-    ProgressBar::new(mutants as u64).with_style(style.expect("the template is valid"))
 }
 
 fn fail(status: u8, message: &str) -> ExitCode {

@@ -44,11 +44,30 @@ pub(crate) struct Catcher {
     pub(crate) test: String,
 }
 
+/// What selects a test executable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Build<'a> {
+    pub(crate) opt_level: u8,
+    pub(crate) package: &'a str,
+    pub(crate) target: &'a [String],
+}
+
+/// Everything that decides how a test is built and run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct TestCommand<'a> {
+    build: Build<'a>,
+    test: &'a str,
+    env: Option<&'a (String, String)>,
+}
+
 impl Mutant {
-    /// What is built for it: equal for mutants that have the most in common.
-    pub(crate) fn builds(&self) -> impl Ord + '_ {
+    pub(crate) fn build(&self) -> Build<'_> {
         let Catcher { package, target, .. } = &self.catcher;
-        (self.opt_level, package, target, &self.changes, &self.name)
+        Build { opt_level: self.opt_level, package, target }
+    }
+
+    pub(crate) fn test_command(&self) -> TestCommand<'_> {
+        TestCommand { build: self.build(), test: &self.catcher.test, env: self.env.as_ref() }
     }
 
     fn parse(path: &Path, text: &str) -> Result<Self, BadHeader> {

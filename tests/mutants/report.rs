@@ -1,6 +1,6 @@
 //! What became of the mutants, for people and for programs.
 
-use std::io::Write as _;
+use std::io::Write;
 
 use comfy_table::presets::ASCII_BORDERS_ONLY_CONDENSED;
 use comfy_table::{ContentArrangement, Table};
@@ -12,7 +12,7 @@ use crate::patch::Mutant;
 pub(crate) struct Row {
     pub(crate) mutant: Mutant,
     pub(crate) outcome: Outcome,
-    /// How long it took to build and run.
+    /// The time to build and run the test with the mutant.
     pub(crate) seconds: f64,
 }
 
@@ -20,6 +20,8 @@ pub(crate) struct Row {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Untried,
+    /// The test does not pass without the mutant, so the mutant was not tried.
+    NoBaseline(String),
     /// The test failed; an exploration shows the shortest way to what is broken.
     Caught(Option<Trace>),
     /// The test failed, and not because of the rule that the mutant breaks.
@@ -57,6 +59,7 @@ impl Outcome {
     fn name(&self) -> &'static str {
         match self {
             Self::Untried => "not tried",
+            Self::NoBaseline(_) => "NO BASELINE",
             Self::Caught(_) => "caught",
             Self::FailsOtherwise(_) => "FAILS OTHERWISE",
             Self::Survives => "NOT CAUGHT",
@@ -70,7 +73,8 @@ impl Outcome {
     fn details(&self) -> Option<&str> {
         match self {
             Self::Untried | Self::Caught(_) | Self::Survives | Self::Hangs => None,
-            Self::FailsOtherwise(text)
+            Self::NoBaseline(text)
+            | Self::FailsOtherwise(text)
             | Self::DoesNotFit(text)
             | Self::DoesNotBuild(text)
             | Self::DoesNotRun(text) => Some(text),
@@ -96,14 +100,21 @@ impl Row {
     }
 }
 
-/// Tells at once how one ended, with all there is to know if that is not as it should be.
-pub(crate) fn line(row: &Row) {
-    let Row { mutant, outcome, seconds } = row;
-    let mut stderr = std::io::stderr();
+/// Tells at once whether the test of `mutant` has passed on the unchanged code.
+pub(crate) fn baseline(log: &mut dyn Write, mutant: &Mutant, has_passed: bool, seconds: f64) {
+    let verdict = if has_passed { "passes" } else { "DOES NOT PASS" };
+    let test = &mutant.catcher.test;
     // Nobody may be there to read it.
-    let _ = writeln!(stderr, "{}: {}, {seconds:.0} s", mutant.name, outcome.name());
+    let _ = writeln!(log, "{test}: {verdict} without a mutant, {seconds:.0} s");
+}
+
+/// Tells at once how one ended, with all there is to know if that is not as it should be.
+pub(crate) fn line(log: &mut dyn Write, row: &Row) {
+    let Row { mutant, outcome, seconds } = row;
+    // Nobody may be there to read it.
+    let _ = writeln!(log, "{}: {}, {seconds:.0} s", mutant.name, outcome.name());
     if let Some(details) = outcome.details() {
-        let _ = writeln!(stderr, "{details}");
+        let _ = writeln!(log, "{details}");
     }
 }
 
