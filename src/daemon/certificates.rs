@@ -63,6 +63,16 @@ pub(super) fn check_pair(cert: &Reference, key: &Reference) -> Result<(), String
         .map_err(|_| "its key is unusable or belongs to another certificate".to_owned())
 }
 
+pub(super) fn check_unexpired(expiry: SystemTime, now: SystemTime) -> Result<(), String> {
+    match expiry <= now {
+        true => {
+            let time = humantime::format_rfc3339(expiry);
+            Err(format!("the certificate expired at {time}; replace it"))
+        }
+        false => Ok(()),
+    }
+}
+
 /// The [`expiry`] of a certificate that fits its private key, if it has one.
 pub(super) fn expiry_of_pair(
     key: &str,

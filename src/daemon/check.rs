@@ -1,9 +1,5 @@
 //! `run --check`: finds what a valid file refers to that cannot work.
-//!
-//! A start and a reload do not refuse a certificate, because it may concern only one remote. A
-//! reload refuses only one that `--watch` has seen replaced.
 
-use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
 use std::time::SystemTime;
 
@@ -13,10 +9,11 @@ use georepl::{Error, Region};
 use x509_parser::prelude::{ASN1Time, GeneralName, X509Certificate};
 
 use super::certificates::{self, Configured};
+use super::credentials::{self, EmptyTokens};
 use super::resources::EXPIRY_WARNING;
 use super::settings::{Settings, SettingsFile};
 use crate::config::file::Config;
-use crate::config::{Location, Reference, Remote, full_pattern, is_unused};
+use crate::config::{Location, Remote, full_pattern, is_unused};
 use crate::control::say;
 
 /// Validates the file and its secrets, warns of what is doubtful, and returns a summary.
@@ -58,7 +55,8 @@ pub(super) fn warnings(Settings { config, http, .. }: &Settings) -> Result<Vec<S
     warnings
         .extend(revoked.map(|it| format!("http.{}: it has only comments, and no token", it.key())));
     // A cluster without authentication accepts an empty token.
-    warnings.extend(empty_secrets(config).map(|it| format!("{} is empty", it.display())));
+    let empty = EmptyTokens::of(config);
+    warnings.extend(empty.paths().iter().map(|path| format!("{} is empty", path.display())));
     if let Some(path) = std::env::var_os("SSL_CERT_FILE").filter(|it| !it.is_empty())
         && let Err(error) = std::fs::File::open(&path)
     {
@@ -74,27 +72,8 @@ pub(super) fn warnings(Settings { config, http, .. }: &Settings) -> Result<Vec<S
             check_certificate(config, &certificate).map_err(|why| config.error(key, why))?;
         warnings.extend(doubt.map(|it| format!("{key}: {it}")));
     }
+    credentials::check(config, &empty)?;
     Ok(warnings)
-}
-
-fn empty_secrets(config: &Config) -> impl Iterator<Item = PathBuf> {
-    let is_empty = |path: &PathBuf| std::fs::read(path).is_ok_and(|it| it.trim_ascii().is_empty());
-    config.replaceable_secrets().filter(is_empty)
-}
-
-/// Fails for a replaced secret file that is unusable. The clients keep its previous content.
-pub(super) fn check_replaced(config: &Config, files: &BTreeSet<PathBuf>) -> Result<(), Error> {
-    let is_replaced = |it: &Reference| matches!(it, Reference::File(path) if files.contains(path));
-    if let Some(path) = empty_secrets(config).find(|it| files.contains(it)) {
-        return Err(Error::invalid(format!("{} is empty; replace it", path.display())));
-    }
-    for Configured { key, reference, private_key, .. } in certificates::configured(config) {
-        if is_replaced(&reference) || private_key.iter().any(is_replaced) {
-            certificates::expiry_of_pair(&key, &reference, private_key.as_ref())
-                .map_err(|why| config.error(&key, why))?;
-        }
-    }
-    Ok(())
 }
 
 /// Fails for a region that cannot work, and returns a warning for a doubtful one.
@@ -168,10 +147,8 @@ fn check_region(location: &Location, remote: Option<&str>) -> Result<Option<Stri
 fn check_certificate(config: &Config, certificate: &Configured) -> Result<Option<String>, String> {
     let Configured { key, reference, private_key, .. } = certificate;
     let (expiry, now) = (certificates::expiry(key, reference)?, SystemTime::now());
+    certificates::check_unexpired(expiry, now)?;
     let time = humantime::format_rfc3339(expiry);
-    if expiry <= now {
-        return Err(format!("the certificate expired at {time}; replace it"));
-    }
     if let Some(private_key) = private_key {
         certificates::check_pair(reference, private_key)?;
         let remote = key

@@ -26,7 +26,8 @@ pub(super) struct DaemonHost {
     /// Set for a region on BookKeeper.
     pub(super) division: Option<Arc<Division>>,
     pub(super) reloads: mpsc::Sender<ReloadRequest>,
-    pub(super) reload_error: Mutex<Option<Error>>,
+    /// The status page's warning about the last reload, or about the start before any.
+    pub(super) reload_error: Mutex<Option<String>>,
     pub(super) resources: Arc<Resources>,
     pub(super) arrivals: ArrivalGauges,
     pub(super) standbys: StandbyGauges,
@@ -46,8 +47,7 @@ impl Host for DaemonHost {
     }
 
     fn warnings(&self) -> Vec<String> {
-        let warn = |error| format!("The last reload failed, and changed nothing: {error}");
-        let mut warnings = Vec::from_iter(self.reload_error.lock().iter().map(warn));
+        let mut warnings = Vec::from_iter(self.reload_error.lock().clone());
         let unmatched = self.admin.manager().unmatched();
         warnings.extend(unmatched.iter().map(|it| format!("Rules: {it}")));
         let errors = self.admin.manager().rule_errors();

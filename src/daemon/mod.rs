@@ -3,6 +3,7 @@
 mod arrivals;
 mod certificates;
 mod check;
+mod credentials;
 mod division;
 mod host;
 mod logging;
@@ -99,15 +100,15 @@ async fn serve(
         return error;
     }
     loop {
-        let (request, changed) = tokio::select! {
-            _ = hangup.recv() => (None, Vec::new()),
-            request = requests.recv() => (request, Vec::new()),
+        let request = tokio::select! {
+            _ = hangup.recv() => None,
+            request = requests.recv() => request,
             Some(files) = OptionFuture::from(watch.as_mut().map(Watch::changed)) => {
                 tracing::info!(?files, "watched files have changed");
-                (None, files)
+                None
             }
         };
-        let result = service.reload(file, changed).await;
+        let result = service.reload(file).await;
         if let Some(request) = request {
             // The client may have left.
             let _ = request.send(result);

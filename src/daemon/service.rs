@@ -1,7 +1,6 @@
 //! Starts, reconfigures and stops the parts of the daemon.
 
-use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +12,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use super::credentials::{self, EmptyTokens};
 use super::division::Division;
 use super::host::{DaemonHost, ReloadRequest};
 use super::logging::{self, Log};
@@ -36,8 +36,7 @@ pub(super) struct Service {
     listener: Option<PeerListener>,
     remotes: Remotes,
     recovery: Recovery,
-    /// The watched files that have changed since the last successful reload.
-    replaced: BTreeSet<PathBuf>,
+    empty_tokens: EmptyTokens,
     tasks: JoinSet<()>,
 }
 
@@ -71,8 +70,9 @@ impl Service {
             standbys,
             last_refusal,
         });
-        let (listener, remotes, recovery, replaced, tasks) = Default::default();
-        Self { settings, owner, log, host, http, listener, remotes, recovery, replaced, tasks }
+        let empty_tokens = EmptyTokens::of(&settings.config);
+        let (listener, remotes, recovery, tasks) = Default::default();
+        Self { settings, owner, log, host, http, listener, remotes, recovery, empty_tokens, tasks }
     }
 
     pub(super) fn reloader(&self, path: &Path) -> Reloader {
@@ -124,7 +124,15 @@ impl Service {
             self.tasks.spawn(async move { match region.enforce_retention(accepts).await {} });
         }
         self.recovery.apply(config, self.host.admin.manager().source_region()).await;
-        self.note_reload(&Ok(()));
+        // One remote's certificate must not keep the others from starting, and a restart must not clear the alert.
+        let unusable = credentials::check(config, &self.empty_tokens).err();
+        unusable
+            .iter()
+            .for_each(|error| tracing::error!("starting with an unusable secret: {error}"));
+        self.note_reload(
+            unusable
+                .map(|error| format!("The daemon has started with an unusable secret: {error}")),
+        );
         if let Some(http) = &mut self.http {
             http.attach(self.host.clone());
         }
@@ -134,23 +142,18 @@ impl Service {
     }
 
     /// Reads the file again. After an error the running configuration stays in force.
-    /// `changed` has the files whose change has triggered it.
-    pub(super) async fn reload(
-        &mut self,
-        file: SettingsFile<'_>,
-        changed: Vec<PathBuf>,
-    ) -> Result<(), Error> {
-        self.replaced.extend(changed);
+    pub(super) async fn reload(&mut self, file: SettingsFile<'_>) -> Result<(), Error> {
+        self.empty_tokens.forget_filled();
         let result = self.replace_settings(file).await;
         match &result {
             Ok(Applied { started, stopped, restarted, .. }) => {
-                self.replaced.clear();
                 tracing::info!(started, stopped, restarted, "reloaded the configuration");
             }
             Err(error) => tracing::error!("the reload failed, and changed nothing: {error}"),
         }
         let result = result.map(drop);
-        self.note_reload(&result);
+        let warn = |error| format!("The last reload failed, and changed nothing: {error}");
+        self.note_reload(result.as_ref().err().map(warn));
         self.remotes.close_unused(Some(&self.settings.config)).await;
         result
     }
@@ -158,7 +161,7 @@ impl Service {
     async fn replace_settings(&mut self, file: SettingsFile<'_>) -> Result<Applied, Error> {
         let settings = Settings::load(file)?;
         settings.check_reload_of(&self.settings)?;
-        super::check::check_replaced(&settings.config, &self.replaced)?;
+        credentials::check(&settings.config, &self.empty_tokens)?;
         // A remote that was already configured must not prevent other changes.
         for added in settings.config.addresses() {
             if !self.settings.config.addresses().any(|it| it == added) {
@@ -206,9 +209,9 @@ impl Service {
         self.manager().set_memory_budget(settings.memory_bytes());
     }
 
-    fn note_reload(&self, result: &Result<(), Error>) {
-        metrics::gauge!("georepl_config_last_reload_successful").set(u8::from(result.is_ok()));
-        *self.host.reload_error.lock() = result.clone().err();
+    fn note_reload(&self, warning: Option<String>) {
+        metrics::gauge!("georepl_config_last_reload_successful").set(u8::from(warning.is_none()));
+        *self.host.reload_error.lock() = warning;
     }
 
     /// Stops the writers, drains the replications, and closes the region. Each wait for a client or

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use georepl_tests::certificates::Authority;
 use georepl_tests::daemon::{Daemon, HTTP, TOKEN, until};
 use georepl_tests::link::Link;
+use georepl_tests::outputs::metric;
 use serde_json::Value;
 
 use super::{config, to_east};
@@ -99,6 +100,39 @@ fn watch_reports_an_unusable_secret_of_a_remote() {
         let said = stderr(&check.output().unwrap());
         assert_eq!(said.contains("warning: token is empty"), token == "\n", "{said}");
     }
+}
+
+#[test]
+fn reload_stays_failed_while_a_secret_is_unusable_also_without_watch_and_after_a_restart() {
+    let site = Site::new();
+    let remote = "[remote.east]\nurl = 'pulsar+ssl://127.0.0.1:1?token=file:token&ca=file:ca'";
+    let (file, ca) = (config("west", remote), Authority::new().pem());
+    let mut volume = Volume { directory: site.beside("west"), versions: 0 };
+    volume.swap(&[("georepl.toml", &file), ("token", ""), ("ca", &ca)]);
+    let mut west = Daemon::start_with(BINARY, &volume.directory, &[]);
+    let gauge = |daemon: &Daemon| {
+        let metrics = daemon.http().send("GET /metrics").body;
+        metric(&metrics, &["georepl_config_last_reload_successful"])
+    };
+    for (token, ca, result) in [
+        // A cluster without authentication accepts an empty token.
+        ("", &*ca, "reloaded"),
+        ("first", &ca, "reloaded"),
+        ("\u{feff}\r\n", &ca, "token is empty"),
+        ("two\nlines", &ca, "more than one line"),
+        ("second", &Authority::new().issue_expired(&["east"]).0, "the certificate expired"),
+        ("second", "junk", "contains no certificate"),
+    ] {
+        volume.swap(&[("georepl.toml", &file), ("token", token), ("ca", ca)]);
+        for unrelated in ["", "[limits]\nmetric_topics = 7"] {
+            let said = west.reload(&format!("{file}\n{unrelated}"));
+            assert!(said.contains(result), "{token:?}: {said}");
+            let expected = Some(f64::from(result == "reloaded"));
+            until("the gauge", || (gauge(&west) == expected).then_some(()));
+        }
+    }
+    assert!(west.stop("TERM").success());
+    assert_eq!(gauge(&Daemon::start_with(BINARY, &volume.directory, &[])), Some(0.));
 }
 
 #[test]
