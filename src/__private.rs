@@ -127,7 +127,12 @@ pub fn finding_of_cursor(cursor: &CursorStatus) -> Option<Finding> {
 
 pub fn add_warnings(status: &mut Status, findings: Vec<Finding>) {
     status.healthy &= findings.is_empty();
-    status.warnings.extend(findings.iter().map(|finding| finding.detail.clone()));
+    status.warnings.extend(findings.iter().map(|finding| match &finding.subject {
+        Subject { topic: Some(topic), remote: Some(remote), .. } => {
+            format!("topic {topic}, remote {remote}: {}", finding.detail)
+        }
+        _ => finding.detail.clone(),
+    }));
     status.findings.extend(findings);
 }
 
@@ -182,6 +187,8 @@ pub use crate::manager::pulsar::split_applications;
 
 #[cfg(feature = "pulsar")]
 pub use crate::admin::standby::standby;
+#[cfg(feature = "pulsar")]
+pub use crate::admin::unstarted::{Expected, unstarted_in_status, unstarted_in_why};
 #[cfg(feature = "pulsar")]
 pub use crate::manager::pulsar::take_over::{admit_take_over, check_take_over};
 #[cfg(feature = "pulsar")]

@@ -29,6 +29,9 @@ mod resend;
 pub(crate) mod standby;
 mod status;
 mod topics;
+#[cfg(feature = "pulsar")]
+#[allow(missing_docs, reason = "only `__private` exports it")]
+pub(crate) mod unstarted;
 mod verify;
 mod why;
 

@@ -188,17 +188,17 @@ async fn execute(
                 Box::pin(source::check(admin, to.as_ref(), &names, &carry, &topics, &patterns));
             cancellable(inbox, outbox, &progress, check).await?
         }
-        Command::Status { topics, standbys } => {
+        Command::Status { topics, standbys, configured } => {
             cancellable(
                 inbox,
                 outbox,
                 &progress,
-                source::status(admin, &topics, &globs.planned, &standbys),
+                source::status(admin, &topics, &globs.planned, &standbys, &configured),
             )
             .await?
         }
-        Command::Why { topics } => {
-            cancellable(inbox, outbox, &progress, admin.why(&topics)).await?
+        Command::Why { topics, configured } => {
+            cancellable(inbox, outbox, &progress, source::why(admin, &topics, &configured)).await?
         }
         Command::StatsInternal { topic } => {
             cancellable(inbox, outbox, &progress, admin.internal_stats(&topic)).await?

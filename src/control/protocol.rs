@@ -164,9 +164,14 @@ pub(crate) enum Command {
         /// Only for a Pulsar source, whose commands no other process serves.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         standbys: Vec<StandbyRequest>,
+        /// Only for a Pulsar source too.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        configured: Vec<Configured>,
     },
     Why {
         topics: Vec<String>,
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        configured: Vec<Configured>,
     },
     StatsInternal {
         topic: String,
@@ -344,6 +349,13 @@ impl ReplicateRequest {
             tuning: Tuning { rate: messages.or(bytes).map(|_| rate), ..Tuning::default() },
         }
     }
+}
+
+/// What the configuration replicates to one remote, whichever topics the command selects.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Configured {
+    pub(crate) remote: String,
+    pub(crate) plan: Planned,
 }
 
 /// A remote whose readiness `status` judges.

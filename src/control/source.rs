@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use georepl::__private::{
-    Carry, Finding, LAG_MAX, add_standby, add_warnings, check_take_over, check_with_refusals,
-    find_namesakes, merge_shared, review_selection, root, split_applications, standby, with_carry,
+    Carry, Expected, LAG_MAX, add_standby, add_warnings, check_take_over, check_with_refusals,
+    find_namesakes, merge_shared, review_selection, root, split_applications, standby,
+    unstarted_in_status, unstarted_in_why, with_carry,
 };
 use georepl::Error;
 use georepl::admin::BlockerReason;
-use georepl::admin::{Admin, PolicyFinding, PolicyOutcome, Status};
+use georepl::admin::{Admin, PolicyFinding, PolicyOutcome, ReplicationStatus, Status};
 use georepl::manager::NameMap;
 use georepl::replicator::pulsar::__private::{
     Lockout, check_copied_retention, keeps_subscribed, lockouts, retains_history,
@@ -18,7 +19,7 @@ use georepl::replicator::pulsar::source::Checked;
 use georepl::replicator::pulsar::{Grade, PulsarRemote, PulsarSource};
 
 use super::foresight::Foresight;
-use super::protocol::{CheckRow, Command, StandbyRequest};
+use super::protocol::{CheckRow, Command, Configured, StandbyRequest};
 use super::pulsar;
 use super::recall::missing_from_file;
 use crate::config::{Globs, Planned, Pulsar, Remote};
@@ -50,26 +51,57 @@ pub(super) fn admit(admin: &Admin, command: &Command) -> Result<(), Error> {
     }
 }
 
-/// With the `planned` selections of a configuration, it is also unhealthy for what keeps the daemon from
-/// replicating a selected topic or subscription.
+/// It also has the `configured` topics that no daemon has started to replicate.
+pub(super) async fn why(
+    admin: &Admin,
+    topics: &[String],
+    configured: &[Configured],
+) -> Result<Vec<ReplicationStatus>, Error> {
+    let mut report = admin.why(topics).await?;
+    let unstarted = unstarted_in_why(admin, &expected(configured, &[])?, topics, &report).await?;
+    report.extend(unstarted);
+    Ok(report)
+}
+
+fn expected(
+    configured: &[Configured],
+    standbys: &[StandbyRequest],
+) -> Result<Vec<Expected>, Error> {
+    let expected = |Configured { remote, plan }: &Configured| {
+        let by_rule: Vec<_> = plan.rules.iter().map(Globs::parse).collect::<Result<_, _>>()?;
+        let is_judged = standbys.iter().any(|standby| standby.to.name() == Some(remote));
+        Ok(Expected {
+            remote: remote.clone(),
+            patterns: by_rule.concat(),
+            names: plan.map.parse()?,
+            is_judged,
+        })
+    };
+    configured.iter().map(expected).collect()
+}
+
+/// With a configuration, it is also unhealthy for what keeps the daemon from replicating a selected topic or
+/// subscription. `planned` is empty if the command has a selection of its own.
 pub(super) async fn status(
     admin: &Admin,
     topics: &[String],
     planned: &[Planned],
     standbys: &[StandbyRequest],
+    configured: &[Configured],
 ) -> Result<Status, Error> {
     let mut status = admin.status(topics).await?;
-    for Planned { rules, map, subscriptions } in planned {
+    let unstarted = unstarted_in_status(admin, &expected(configured, standbys)?, &status).await?;
+    add_warnings(&mut status, unstarted);
+    for Planned { rules, subscriptions, .. } in planned {
         let by_rule: Result<Vec<_>, _> = rules.iter().map(Globs::parse).collect();
-        let (patterns, names) = (by_rule?.concat(), map.parse()?);
+        let patterns = by_rule?.concat();
         let listed = status.topics.iter().map(|topic| topic.topic.clone());
         let selected = Vec::from_iter(
             listed.filter(|topic| patterns.iter().any(|pattern| pattern.matches(topic))),
         );
-        let mut findings =
+        let findings =
             review_selection(admin.manager(), &[], &NameMap::default(), subscriptions, &selected)
                 .await;
-        findings.extend(names.check_all(&selected).err().map(|error| Finding::new("map", error)));
         add_warnings(&mut status, findings);
     }
     for StandbyRequest { to, plan, max_lag } in standbys {

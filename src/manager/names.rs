@@ -158,7 +158,7 @@ impl NameMap {
     }
 
     /// Refuses a topic that would share its name at the remote with another one.
-    pub(super) fn check(&self, topic: &str) -> Result<(), Error> {
+    pub(crate) fn check(&self, topic: &str) -> Result<(), Error> {
         let (renamed, other) = (self.apply(topic), self.revert(&self.apply(topic)));
         if other == topic {
             return Ok(());

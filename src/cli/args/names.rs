@@ -13,7 +13,7 @@ use super::selection::{self, Given};
 use crate::config::file::{Config, Damage, Salvaged};
 use crate::config::plan::Plan;
 use crate::config::{Location, Remote};
-use crate::control::protocol::StandbyRequest;
+use crate::control::protocol::{Configured, StandbyRequest};
 use crate::control::say;
 
 /// The flag with which a command takes its region.
@@ -290,7 +290,7 @@ impl File {
         Ok(())
     }
 
-    /// Adds the addresses of the Pulsar remotes, and for a command that `judges` standbys, those among them.
+    /// Adds each remote's plan, the addresses of the Pulsar remotes, and for a command that `judges` standbys, those among them.
     fn supply_remotes(&self, judges: bool, flags: &mut Flags) -> Result<(), Error> {
         let named = flags.remote_name().filter(|_| judges);
         if let Some((at, name)) = &named {
@@ -299,6 +299,8 @@ impl File {
         }
         let has_address = flags.has("--to");
         for (name, plan) in self.salvaged.config.plans() {
+            let configured = Configured { remote: name.into(), plan: plan.selection() };
+            flags.add("--configured", serde_json::json!(configured).to_string());
             let is_named = named.as_ref().map(|(_, named)| named == name);
             let Remote::Pulsar(to) = &plan.to else {
                 if is_named == Some(true) {

@@ -24,7 +24,7 @@ use super::standby::StandbyArgs;
 use super::topic::TopicCommand;
 use super::verify::{self, VerifyArgs};
 use crate::config::{Location, Pulsar, Remote, directory};
-use crate::control::protocol::{Move, Start};
+use crate::control::protocol::{Configured, Move, Start};
 
 #[derive(Subcommand)]
 pub(crate) enum RegionCommand {
@@ -235,6 +235,9 @@ Examples:
         /// The Pulsar remotes of --config, for the commands of remedies
         #[arg(long, hide = true)]
         remote_address: Vec<Pulsar>,
+        /// The plans of --config, as JSON
+        #[arg(long, hide = true, value_parser = |text: &str| serde_json::from_str::<Configured>(text))]
+        configured: Vec<Configured>,
         #[command(flatten)]
         output: Output,
     },
@@ -423,6 +426,9 @@ pub(crate) struct WhyArgs {
     /// The Pulsar remotes of --config, for the commands of remedies
     #[arg(long, hide = true)]
     pub(crate) remote_address: Vec<Pulsar>,
+    /// The plans of --config, as JSON
+    #[arg(long, hide = true, value_parser = |text: &str| serde_json::from_str::<Configured>(text))]
+    pub(crate) configured: Vec<Configured>,
     #[command(flatten)]
     pub(crate) output: Output,
 }

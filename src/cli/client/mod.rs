@@ -58,7 +58,17 @@ pub(crate) async fn run(command: RegionCommand, interrupt: Interrupt) -> Result<
         On::Migrate(args) => Box::pin(migrate::run(args, interrupt)).await,
         On::Failover(args) => Box::pin(failover::run(args, interrupt)).await,
         On::Reload(args) => reload::run(args, interrupt).await,
-        On::Status { at, watch, topics, matching, standby, remote_address, verbose, output } => {
+        On::Status {
+            at,
+            watch,
+            topics,
+            matching,
+            standby,
+            remote_address,
+            configured,
+            verbose,
+            output,
+        } => {
             let standbys = standby.requests();
             let request = status::Request {
                 location: at.region,
@@ -68,6 +78,7 @@ pub(crate) async fn run(command: RegionCommand, interrupt: Interrupt) -> Result<
                     .chain(remote_address)
                     .collect(),
                 standbys,
+                configured,
                 topics,
                 globs: matching.globs(),
                 is_verbose: verbose,

@@ -17,9 +17,9 @@ use crate::control::Failure;
 use crate::control::protocol::Command;
 
 pub(super) async fn run(args: WhyArgs, interrupt: Interrupt) -> Result<Health, Failure> {
-    let WhyArgs { at, verbose, topics, matching, remote_address, output } = args;
+    let WhyArgs { at, verbose, topics, matching, remote_address, configured, output } = args;
     let globs = matching.globs();
-    let command = Command::Why { topics: topics.clone() }.matching(globs.clone());
+    let command = Command::Why { topics: topics.clone(), configured }.matching(globs.clone());
     let report = call(&at.region, Absent::Refuse, command, interrupt.clone()).await?;
     let statuses: Vec<ReplicationStatus> = show::parse(&report)?;
 

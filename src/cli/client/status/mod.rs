@@ -17,7 +17,7 @@ use crate::cli::args::Output;
 use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
 use crate::config::{Location, Pulsar};
-use crate::control::protocol::{Command, Globs, StandbyRequest};
+use crate::control::protocol::{Command, Configured, Globs, StandbyRequest};
 use crate::control::{Exit, Failure};
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
@@ -27,6 +27,7 @@ pub(super) struct Request {
     pub(super) location: Location,
     pub(super) remotes: Vec<Pulsar>,
     pub(super) standbys: Vec<StandbyRequest>,
+    pub(super) configured: Vec<Configured>,
     pub(super) topics: Vec<String>,
     pub(super) globs: Globs,
     pub(super) is_verbose: bool,
@@ -55,7 +56,8 @@ async fn read(request: &Request, interrupt: Interrupt) -> Result<Value, Failure>
         .into());
     }
     let (topics, standbys) = (request.topics.clone(), request.standbys.clone());
-    let command = Command::Status { topics, standbys }.matching(request.globs.clone());
+    let configured = request.configured.clone();
+    let command = Command::Status { topics, standbys, configured }.matching(request.globs.clone());
     let called = call(&request.location, Absent::Refuse, command, interrupt).await;
     let mut report = called.map_err(|mut failure| {
         if failure.exit == Exit::Unreachable && !request.standbys.is_empty() {

@@ -77,6 +77,43 @@ fn daemon_copies_an_empty_namespace_and_status_fails_for_a_mistyped_subscription
     assert!(status["warnings"].to_string().contains("biling"), "{status}");
 }
 
+#[test]
+fn status_and_why_fail_for_a_selected_topic_without_an_anchor() {
+    let route = Route::new(&SHARED);
+    let [orders, refused] = ["orders", "refused"].map(|name| route.with_backlog(name));
+    let config = format!(
+        "source = '{}'\n[remote.east]\nurl = '{}'\ncreate_topics = true\nmap = '{orders}={refused}'\n\
+         [[rule]]\nmatch = '{}/*'\nto = 'east'\n",
+        route.west, route.east, route.namespace
+    );
+    std::fs::write(route.shell.0.path().join("georepl.toml"), &config).unwrap();
+    let said = |command: &str, topic: &str, status| {
+        route
+            .shell
+            .run(format!("{command} --config georepl.toml {topic}").trim_end(), status)
+            .concat()
+    };
+    for command in ["status", "why"] {
+        assert!(said(command, &orders, 1).contains("its replication has not started"));
+    }
+    let _daemon = Daemon::start(env!("CARGO_BIN_EXE_georepl"), route.shell.0.path(), &config);
+    until("the copies", || {
+        (route.show("east", &refused, "stats")["msgInCounter"].as_u64() > Some(0)).then_some(())
+    });
+    // The daemon starts a new topic within seconds, which is no fault.
+    route.with_backlog("new");
+    for command in ["status", "why"] {
+        for selection in ["", &refused] {
+            let said = said(command, selection, 1);
+            assert!(
+                said.contains("change the mapping") && !said.contains("has not started"),
+                "{said}"
+            );
+        }
+        said(command, &orders, 0);
+    }
+}
+
 /// The records lose their originals, as if 0.1.4 had written them.
 #[test]
 fn standby_of_an_earlier_release_keeps_its_namespace_until_another_team_publishes_there() {
