@@ -127,8 +127,7 @@ Pulsar address.")]
     /// Compare topics with their copies at a remote. Exits with 1 if they differ.
     ///
     /// Reads both sides and names missing, repeated, reordered and different entries by position.
-    /// Entries that either side has trimmed are reported as not comparable. It covers normal
-    /// replication, not restored or forwarded entries.
+    /// Entries that either side has trimmed are reported as not comparable.
     #[command(after_help = verify::EXAMPLES)]
     Verify(VerifyArgs),
     /// Move topics from one Pulsar cluster to another, from the check to GO (exit 0) or NO-GO (exit 1).
@@ -186,7 +185,11 @@ name. A SECRET is file:PATH or env:NAME.
   replicator-prefix=P      the brokers' replicatorPrefix [default: pulsar.repl]
   subscription-prefix=P    prefix of read-back subscriptions [default: the role]
   trust-name=true          accept #CLUSTER even if the cluster cannot confirm it
-  connections=N            maximum producer connections per broker [default: 64]")]
+  connections=N            maximum producer connections per broker [default: 64]
+For a source only:
+  accept-filtered=true     skip the messages that an entry filter withholds
+  accept-quota=true        subscribe even if the history fills a backlog quota
+  payload-processors=none  assume that brokerEntryPayloadProcessors is empty")]
     Check(CheckArgs),
     /// Show or set the ensemble size and quorums of a region's new ledgers.
     ///
