@@ -90,6 +90,18 @@ pub async fn address_to_ask(
     }
 }
 
+/// The address and the mapping of a running replication to the remote.
+pub fn running_remote(admin: &Admin, remote: &str) -> Option<(String, NameMap)> {
+    let remote = admin.manager().watches().in_use(remote)?;
+    Some((remote.address?.to_string(), remote.names))
+}
+
+/// For a single run of a region's topics. A replication that follows does this by itself.
+pub async fn prepare_for_recreation(manager: &Manager, remote: &Remote) -> Result<(), Error> {
+    let Some(region) = manager.source_region() else { return Ok(()) };
+    crate::manager::watermarks::remote_only::prepare_for_recreation(region, remote).await
+}
+
 /// Lets `resend` and [`remove_drained`] ask this remote.
 pub fn with_remote(admin: &Admin, remote: Remote) -> Admin {
     admin.clone().with_remote(remote)

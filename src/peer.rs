@@ -146,6 +146,14 @@ impl RemoteProducer for RegionDestination {
         check_in_place(&self.0).map_err(OpenError::NotWritable)?;
         EmbeddedRemote::new(self.0.clone()).list_watermarks(cluster, topics).await
     }
+
+    async fn list_topics(
+        &self,
+        cluster: &Arc<str>,
+        except: &[Arc<str>],
+    ) -> Result<Option<Vec<Arc<str>>>, OpenError> {
+        EmbeddedRemote::new(self.0.clone()).list_topics(cluster, except).await
+    }
 }
 
 #[async_trait]

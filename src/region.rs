@@ -17,6 +17,7 @@ mod identity;
 mod inspect;
 mod instance;
 mod json_keys;
+mod ledger_ids;
 mod messages;
 mod orphans;
 mod owners;

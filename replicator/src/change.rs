@@ -153,6 +153,8 @@ impl Change {
                     if let Some(loss) = progress.loss.take() {
                         progress.last_published = loss.left;
                     }
+                    #[cfg(feature = "io")]
+                    crate::failback::conflict::resolve(progress, incarnation);
                     begin(progress, incarnation);
                 }
                 Scope::end_restore(progress);

@@ -9,6 +9,7 @@ use super::Admin;
 use crate::error::Error;
 use crate::manager::Cause;
 use crate::manager::slots::Access;
+use crate::manager::stall::is_conflict;
 use crate::source::{CursorMove, Link, Mode, Move};
 
 impl Admin {
@@ -101,7 +102,9 @@ impl Admin {
         how: Move,
         mode: Mode,
     ) -> Result<CursorMove, Error> {
-        if mode.applies() && access.replicator().is_none() {
+        // A seek that resolves a conflict also changes what the cursor counts as confirmed.
+        let has_conflict = access.replicator().is_some_and(|running| is_conflict(&running.why()));
+        if mode.applies() && (access.replicator().is_none() || has_conflict) {
             self.announce_change(access);
         }
         let moved = self.source().move_cursor((topic, remote), how, mode, access.replicator());

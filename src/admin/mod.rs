@@ -3,6 +3,7 @@
 //! An operation that can lose or repeat data takes a [`Mode`]. Reports serialize to the JSON that
 //! the `georepl` command prints. Topics are given by their full names.
 
+mod asking;
 mod cursors;
 #[cfg(feature = "pulsar")]
 pub(crate) mod cutover;
@@ -21,6 +22,7 @@ mod quarantine;
 pub(crate) mod recall;
 #[cfg(feature = "pulsar")]
 mod recopy;
+mod rejoin;
 mod remotes;
 mod requests;
 mod resend;
@@ -54,6 +56,7 @@ pub use self::ledgers::{
 #[cfg(feature = "pulsar")]
 pub use self::policies::{PolicyFinding, PolicyOutcome};
 pub use self::quarantine::{QuarantineState, QuarantineSummary, QuarantinedEntry};
+pub use self::rejoin::{Rejoin, RejoinedTopic};
 pub use self::remotes::{RemoteChange, RemoteSummary, Remotes};
 pub use self::status::{
     BookieState, BookieStatus, CursorStatus, InternalStats, Status, TopicStatus,

@@ -69,6 +69,12 @@ pub struct RemoteChange {
     /// An estimate of the entries that the remote has lost, and that a removal or a resend gives up.
     #[serde(skip_serializing_if = "is_zero")]
     pub lost: u64,
+    /// The topics in which a resend leaves a hole at the remote, each with the entries that the source has deleted.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub holes: BTreeMap<String, String>,
+    /// After a resend has found a loss: the topics outside its selection that also need an operator, with the cause.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub unselected: BTreeMap<String, String>,
 }
 
 /// One topic's part of the counts in a [`RemoteChange`].
@@ -204,7 +210,7 @@ impl Admin {
         let find = |topic: String| {
             Box::pin(async move { self.source().find_undelivered(&topic, remote).await })
         };
-        let mut undelivered = self.find_lost(remote, &plan.changed).await;
+        let mut undelivered = self.find_lost(remote, &plan.changed, mode).await?;
         for (topic, found) in plan.changed.iter().zip(self.for_topics(&plan.changed, find).await?) {
             undelivered.extend(found?.map(|cause| (topic.clone(), cause)));
         }

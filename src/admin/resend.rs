@@ -1,29 +1,24 @@
 //! Asks a remote what it has lost, and sends that again.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-
 use georepl_cursor::{ManagedLedger, Position, Progress, ReadError, StartAt};
-use georepl_replicator::__private::{Fallback, Received, Standing, checksum_of};
+use georepl_replicator::__private::{Received, Standing, checksum_of};
 use georepl_replicator::failback;
 use georepl_replicator::source::LogSource;
 
 use super::Admin;
+use super::asking::{Answers, describe_standing};
 use super::remotes::RemoteChange;
-use crate::error::{Error, ErrorKind};
+use crate::error::Error;
 use crate::finding::counted;
-use crate::manager::Remote;
-use crate::manager::watermarks::{Answer, Checked, ask, record};
+use crate::manager::watermarks::{Answer, Checked};
 use crate::region::{Action, Contact, Request};
 use crate::source::region::{lookup, loss, moves};
 use crate::source::{Link, Mode, Move, Resend};
 
-/// A handshake can change the cursor between a question and its record.
-const QUESTIONS_MAX: usize = 3;
-
 impl Admin {
     /// Asks the remote what it has of these topics, or of all if none is given, and seeks each to the
-    /// first entry that the remote has lost. The report has those entries as its `backlog`.
+    /// first entry that the remote has lost. The report has those entries as its `backlog`, and names the topics that
+    /// keep a hole. After finding a loss, it also asks about the topics that were not selected.
     ///
     /// It asks the [`Remote`] that the manager has last replicated to under this name, so keep that value.
     /// A topic that it cannot ask about is among the report's `failed`. Without such a remote, it still
@@ -33,7 +28,7 @@ impl Admin {
     /// among the `failed` instead if it has anything that the source lacks, or if an application has used it.
     ///
     /// # Errors
-    /// [`ErrorKind::Unconfirmed`] if there is anything to resend, or as for [`pause_remote`](Self::pause_remote).
+    /// [`Unconfirmed`](crate::ErrorKind::Unconfirmed) if there is anything to resend, or as for [`pause_remote`](Self::pause_remote).
     pub async fn resend(
         &self,
         remote: &str,
@@ -57,13 +52,17 @@ impl Admin {
                 Ok(Some(plan)) => {
                     report.backlog += plan.entries;
                     report.lost += plan.deleted;
+                    report.holes.extend(plan.hole.map(|hole| (topic.clone(), hole)));
                     report.changed.push(topic);
                 }
                 Ok(None) => report.unchanged.push(topic),
                 Err(error) => drop(report.failed.insert(topic, error.to_string())),
             }
         }
-        if !report.changed.is_empty() {
+        let is_refused = mode == Mode::Guarded && !report.changed.is_empty();
+        let for_others = if is_refused { Mode::DryRun } else { mode };
+        report.unselected = self.ask_about_others(remote, answers, for_others).await?;
+        if is_refused {
             mode.guard(describe_cost(&report))?;
         }
         if !mode.applies() {
@@ -89,33 +88,9 @@ impl Admin {
             true => Ok(true),
             false => Err(Error::other("its owner has found no loss; run this again")),
         };
-        self.carry_out(report, resend).await
-    }
-
-    /// Asks the remote about all topics, and stores their losses, which then hold retention.
-    pub(crate) async fn record_losses(&self, remote: &str) -> Result<(), Error> {
-        let topics = self.topics().await?;
-        let answers = self.ask(remote, &topics).await;
-        let unstored = self.record_answers(remote, &topics, &answers).await?;
-        if answers.is_empty() {
-            return Err(Error::new(ErrorKind::Unreachable, "its address is unknown"));
-        }
-        let unasked = answers.into_values().filter_map(Result::err);
-        unasked.chain(unstored.into_iter().flatten()).next().map_or(Ok(()), Err)
-    }
-
-    /// Stores a loss that a report has found in the copy of a broker's log, so that retention keeps the originals. A
-    /// region's watch does that by itself.
-    pub(super) async fn hold_loss(&self, link: Link<'_>, checked: &Checked) -> Result<(), Error> {
-        if self.source().logs().is_some() && checked.comparison.standing == Standing::Lost {
-            record(self.source(), self.manager.slots(), link, checked).await?;
-        }
-        Ok(())
-    }
-
-    /// For a command that has connected to the remote itself.
-    pub(crate) fn with_remote(self, remote: Remote) -> Self {
-        Self { remote: Some(Arc::new(remote)), ..self }
+        let mut report = self.carry_out(report, resend).await?;
+        report.holes.retain(|topic, _| !report.failed.contains_key(topic));
+        Ok(report)
     }
 
     /// Resends a topic of this process, from a new answer. Returns whether it had a loss.
@@ -139,53 +114,11 @@ impl Admin {
         self.move_with(&access, link, Move::Seek(plan.to), Mode::Force).await.map(|_| true)
     }
 
-    /// The topics of which a remote with watermarks may have lost entries, each with the cause.
-    pub(super) async fn find_lost(
-        &self,
-        remote: &str,
-        topics: &[String],
-    ) -> BTreeMap<String, String> {
-        let cause = |answer: Answer| match answer.map(|it| it.map(|it| it.comparison.standing)) {
-            Ok(Some(Standing::Lost | Standing::Restored)) => {
-                Some(format!("{remote} has lost entries; see georepl resend --dry-run"))
-            }
-            Err(error) if error.kind() != ErrorKind::InvalidInput => Some(error.to_string()),
-            _ => None,
-        };
-        let answers = self.ask(remote, topics).await.into_iter();
-        answers.filter_map(|(topic, answer)| Some((topic, cause(answer)?))).collect()
-    }
-
-    /// By topic. It is empty if this process knows no way to the remote.
-    async fn ask(&self, remote: &str, topics: &[String]) -> BTreeMap<String, Answer> {
-        let own = self.remote.as_deref().filter(|it| it.name() == remote).cloned();
-        let remote = own.or_else(|| self.manager.watches().last_used(remote));
-        let Some(remote) = remote.filter(|_| !self.source().is_pulsar()) else {
-            return BTreeMap::new();
-        };
-        let answers = ask(self.source(), &remote, topics, Fallback::Handshakes).await;
-        topics.iter().cloned().zip(answers).collect()
-    }
-
-    async fn ask_and_record(
-        &self,
-        link @ (topic, remote): Link<'_>,
-    ) -> Result<Option<Answer>, Error> {
-        for _ in 0..QUESTIONS_MAX {
-            let answer = self.ask(remote, &[topic.to_owned()]).await.remove(topic);
-            let Some(Ok(Some(checked))) = &answer else { return Ok(answer) };
-            if record(self.source(), self.manager.slots(), link, checked).await? {
-                return Ok(answer);
-            }
-        }
-        Err(Error::new(ErrorKind::Busy, "its cursor keeps changing; run this again"))
-    }
-
     /// Stores the losses that an operator has to resolve, and removes those that are over.
     async fn record_unplanned(
         &self,
         report: &mut RemoteChange,
-        answers: &BTreeMap<String, Answer>,
+        answers: &Answers,
     ) -> Result<(), Error> {
         let topics = Vec::from_iter(report.unchanged.iter().chain(report.failed.keys()).cloned());
         let errors = self.record_answers(&report.remote, &topics, answers).await?;
@@ -194,31 +127,6 @@ impl Admin {
         }
         report.unchanged.retain(|topic| !report.failed.contains_key(topic));
         Ok(())
-    }
-
-    /// Returns each topic's failure.
-    async fn record_answers(
-        &self,
-        remote: &str,
-        topics: &[String],
-        answers: &BTreeMap<String, Answer>,
-    ) -> Result<Vec<Option<Error>>, Error> {
-        if topics.is_empty() {
-            return Ok(Vec::new());
-        }
-        let store = |topic: String| {
-            Box::pin(async move {
-                let Some(Ok(Some(checked))) = answers.get(&topic) else { return None };
-                // Another daemon asks by itself.
-                if let Some(region) = self.source().region()
-                    && region.other_owner(&topic).await.is_some()
-                {
-                    return None;
-                }
-                record(self.source(), self.manager.slots(), (&topic, remote), checked).await.err()
-            })
-        };
-        self.for_topics(topics, store).await
     }
 
     /// `None` if the remote has lost nothing. Without an answer, only a stored loss counts.
@@ -273,29 +181,22 @@ impl Admin {
             None => StartAt::Earliest,
         };
         let entries = cursor.mark_delete_offset().since(moves::offset_of(&ledger, to)?);
-        let deleted = loss::unrecoverable(&ledger, &progress).await.map_or(0, |it| it.1);
-        Ok(Some(Resend { to, entries, deleted }))
+        let (hole, deleted) = loss::unrecoverable(&ledger, &progress).await.unzip();
+        Ok(Some(Resend { to, entries, deleted: deleted.unwrap_or(0), hole }))
     }
 }
 
 /// Fails unless it is known whether the remote has lost entries that a seek can resend.
 fn check_standing(standing: Option<Standing>, has_loss: bool, remote: &str) -> Result<(), Error> {
     let cause = match standing {
-        Some(Standing::Intact | Standing::New | Standing::Lost) => return Ok(()),
-        None if has_loss => return Ok(()),
-        None => format!(
+        Some(Standing::Lost) => None,
+        Some(standing) => describe_standing(standing, remote),
+        None if has_loss => None,
+        None => Some(format!(
             "cannot ask {remote}, because its address is unknown; give it with --to, or start the daemon"
-        ),
-        Some(Standing::Restored) => format!(
-            "one side was restored from another region, and the next replication to {remote} sends what \
-             it lacks; see georepl why"
-        ),
-        Some(Standing::Ahead) => format!(
-            "{remote} knows a later state of this topic; see \"After restoring a source\" in \
-             docs/operations/backup-and-restore.md"
-        ),
+        )),
     };
-    Err(Error::other(cause))
+    cause.map_or(Ok(()), |cause| Err(Error::other(cause)))
 }
 
 /// The cursor's progress with the remote's answer, or else the `stored` one.
@@ -332,8 +233,18 @@ fn describe_cost(report: &RemoteChange) -> String {
     let (entries, topics) =
         (counted(report.backlog, "entry"), counted(report.changed.len(), "topic"));
     let mut cost = format!("{entries} of {topics} would be sent again");
-    if report.lost > 0 {
-        cost += ", and any that the source has deleted would be given up";
+    if let Some(topic) = report.holes.keys().next() {
+        let others = match report.holes.len() - 1 {
+            0 => String::new(),
+            others => format!(" and {}", counted(others, "other topic")),
+        };
+        cost += &format!(
+            "; {topic}{others} would keep a hole, because the source has deleted lost entries"
+        );
+    }
+    if !report.unselected.is_empty() {
+        let topics = counted(report.unselected.len(), "other topic");
+        cost += &format!("; the selection leaves out {topics} with a loss");
     }
     cost
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt};
-use georepl_replicator::__private::{CursorState, Fallback, Received, Standing};
+use georepl_replicator::__private::{CursorState, Fallback, Received, Standing, has_conflict};
 use georepl_replicator::Source;
 use georepl_replicator::verify::{
     Copied, CopyReader, Digest, Item, Passes, Report, Scan, Series, Stored, VerifyError,
@@ -14,6 +14,7 @@ use georepl_replicator::verify::{
 use parking_lot::Mutex;
 
 use super::Admin;
+use super::asking::describe_standing;
 use crate::error::{Error, ErrorKind};
 use crate::manager::Retries;
 use crate::manager::watermarks::Checked;
@@ -134,7 +135,7 @@ impl Admin {
                 next: state.next,
             };
             let listed = reader.read_watermark(&source, Fallback::None).await;
-            let mut watermark = listed.map(|received| compare_watermark(&cursor, received?));
+            let mut watermark = self.compare_watermark(topic, &cursor, listed).await;
             if let Some(Ok(found)) = &watermark {
                 state.progress.clone_from(&found.comparison.progress);
             }
@@ -192,12 +193,17 @@ impl Admin {
                     true => Some(Ok(Received::default())),
                     false => reader.read_watermark(&source, Fallback::Handshakes).await,
                 };
-                watermark = received.map(|received| compare_watermark(&cursor, received?));
+                watermark = self.compare_watermark(topic, &cursor, received).await;
             }
             match watermark {
                 Some(Ok(found)) => {
                     self.hold_loss((topic, remote), &found).await?;
                     state.progress = found.comparison.progress;
+                    let is_ahead = found.comparison.standing == Standing::Ahead && !self.source().is_pulsar();
+ if is_ahead && !has_conflict(&cursor.progress) {
+                        report.problems.extend(describe_standing(Standing::Ahead, remote));
+                        self.manager.watches().suspect(remote);
+                    }
                 }
                 Some(Err(cause)) if is_in_doubt => report.problems.push(format!(
                     "cannot tell whether the remote has trimmed its copies or lost them: {cause}"
@@ -237,6 +243,25 @@ impl Admin {
         .boxed()
     }
 
+    async fn compare_watermark(
+        &self,
+        topic: &str,
+        cursor: &CursorState,
+        received: Option<Result<Received, String>>,
+    ) -> Option<Result<Checked, String>> {
+        let compare = async |received: Result<Received, String>| {
+            // The reader has mapped the name.
+            let names = (topic, topic.into());
+            match Checked::new(self.source(), names, cursor.clone(), received?).await {
+                Ok(found) if found.comparison.standing == Standing::Restored => {
+                    Err("one side was restored since the last replication".into())
+                }
+                found => found.map_err(|error| error.to_string()),
+            }
+        };
+        Some(compare(received?).await)
+    }
+
     async fn originals(
         &self,
         topic: &str,
@@ -271,15 +296,6 @@ impl Admin {
             Passes::expect_forwarded(progress);
         }
         Ok(())
-    }
-}
-
-fn compare_watermark(cursor: &CursorState, received: Received) -> Result<Checked, String> {
-    match Checked::new(cursor, received) {
-        found if found.comparison.standing == Standing::Restored => {
-            Err("one side was restored since the last replication".into())
-        }
-        found => Ok(found),
     }
 }
 

@@ -262,6 +262,11 @@ async fn execute(
             let resend = watermarks::asking((owner, admin), remote, to, resend).boxed();
             report(with_progress(outbox, progress.subscribe(), Value::clone, resend).await?)
         }
+        Command::Rejoin { remote, to, topics, run, consent } => {
+            let rejoin =
+                watermarks::rejoin((owner, admin), &remote, to, &topics, run.mode(consent));
+            report(with_progress(outbox, progress.subscribe(), Value::clone, rejoin.boxed()).await?)
+        }
         Command::Pause { remote, topics, paused } => {
             let change = match paused {
                 true => admin.pause_remote(&remote, &topics).boxed(),

@@ -34,7 +34,7 @@ impl Request {
     /// A request has the oldest version that can express it, so that an older owner serves it.
     pub(crate) fn new(command: Command) -> Self {
         let georepl = match &command {
-            Command::Resend { .. } | Command::Watermarks { .. } => VERSION,
+            Command::Resend { .. } | Command::Rejoin { .. } | Command::Watermarks { .. } => VERSION,
             _ if command
                 .globs()
                 .is_some_and(|it| !(it.except.is_empty() && it.planned.is_empty())) =>
@@ -204,6 +204,14 @@ pub(crate) enum Command {
         run: Run,
         consent: Consent,
     },
+    Rejoin {
+        remote: String,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        to: Option<Remote>,
+        topics: Vec<String>,
+        run: Run,
+        consent: Consent,
+    },
     /// Pauses or resumes.
     Pause {
         remote: String,
@@ -286,6 +294,7 @@ impl Command {
                 | Self::Settle { .. }
                 | Self::RemoveRemote { .. }
                 | Self::Resend { .. }
+                | Self::Rejoin { .. }
                 | Self::Retention { .. }
                 | Self::RemoveRetention { .. }
                 | Self::TrimTopic { .. }

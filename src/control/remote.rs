@@ -12,7 +12,7 @@ use georepl::manager::{
     NameMap, PolicyRecord, Remote, RunUpdate, SchemaHistory, SubscriptionPositions,
     SubscriptionStore,
 };
-use georepl::replicator::__private::{Fallback, Received, Watermarks, read_watermark};
+use georepl::replicator::__private::{Fallback, Received, Watermarks, read_watermark, without};
 use georepl::replicator::verify::{Copied, CopyReader, Scan, VerifyError};
 use georepl::replicator::{
     EmbeddedRemote, Limits, OpenError, OpenedSession, Opening, Outgoing, Prepared, RemoteProducer,
@@ -154,6 +154,18 @@ impl Target {
             }
         };
         Ok(Self { remote: with_address(remote.map(names), to.address_as(name)), region })
+    }
+
+    /// Reads the copies in the region at `to`, which is this target's address.
+    pub(super) fn reader(&self, to: &config::Remote) -> Result<Arc<dyn CopyReader>, Error> {
+        match (&self.region, to) {
+            (Some(region), _) => Ok(region.clone()),
+            (None, config::Remote::Peer(to)) => Ok(Arc::new(to.client()?)),
+            (None, _) => Err(Error::invalid(
+                "Pulsar does not show that its source was restored; find the first entry that it lacks with \
+                 georepl verify, and continue there with georepl seek",
+            )),
+        }
     }
 }
 
@@ -394,6 +406,22 @@ impl RemoteProducer for RemoteRegion {
                     }
                 }
             }
+        }
+    }
+
+    async fn list_topics(
+        &self,
+        cluster: &Arc<str>,
+        except: &[Arc<str>],
+    ) -> Result<Option<Vec<Arc<str>>>, OpenError> {
+        match self.verified_route().await.map_err(|failure| self.open_error(failure))? {
+            Route::InProcess(region) => {
+                EmbeddedRemote::new(region).list_topics(cluster, except).await
+            }
+            Route::Socket(stream) => match self.ask(stream, Command::Topics).await {
+                Ok(names) => Ok(Some(without(names, except))),
+                Err(error) => Err(OpenError::Unreachable(error.to_string().into())),
+            },
         }
     }
 

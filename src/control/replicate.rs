@@ -10,8 +10,8 @@ use std::time::{Duration, SystemTime};
 
 use futures::{StreamExt, stream};
 use georepl::__private::{
-    Finding, Remedy, admit_take_over, counted, follow_selection, group, review_selection, scope,
-    selecting,
+    Finding, Remedy, admit_take_over, counted, follow_selection, group, prepare_for_recreation,
+    review_selection, scope, selecting,
 };
 use georepl::admin::{Admin, PolicyFinding, PolicyOutcome};
 use georepl::manager::{Manager, Options, Pattern, Progress, Remote};
@@ -44,6 +44,7 @@ pub(super) async fn run(
     request.topics.retain(|topic| seen.insert(topic.clone()));
     let (manager, selected) =
         (owner.admin.manager(), request.settings.patterns.and(&request.topics));
+    let is_by_pattern = !request.settings.patterns.is_empty();
     let (region, start) = (manager.source_region(), SystemTime::now());
     let (mut hold, mut created) = (Hold::new(region.map(|it| &**it), &request), Vec::new());
     let prepare = async {
@@ -111,9 +112,19 @@ pub(super) async fn run(
     let overrides = [budget, rate].map(|it| it.map(|it| owner.overrides.begin(manager, it)));
     manager.set_selection_except(remote.name(), &selected.matching, &selected.except);
     let mut group = Group::new(manager, &remote, &request, selection);
+    let start = async {
+        // Listing the remote's topics would cost a run of a few named topics too much.
+        if request.until == Until::End
+            && is_by_pattern
+            && let Err(error) = Box::pin(prepare_for_recreation(manager, &remote)).await
+        {
+            tracing::warn!("cannot look for topics that only the remote has: {error}");
+        }
+        group.start(&request.topics).await;
+    };
     let cancelled = tokio::select! {
         biased;
-        () = group.start(&request.topics) => None,
+        () = start => None,
         () = inbox.end() => Some(Failure::interrupted("while starting")),
         () = owner.closing() => Some(owner.shut_down("run the command again")),
     };

@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
-use georepl::__private::{address_to_ask, with_remote};
+use georepl::__private::{address_to_ask, running_remote, with_remote};
+use georepl::admin::{Mode, Rejoin};
+use georepl::manager::NameMap;
 use georepl::replicator::__private::Watermarks;
 use georepl::replicator::{EmbeddedRemote, RemoteProducer};
-use georepl::{Admin, Error};
+use georepl::{Admin, Error, ErrorKind};
 
 use super::failure::Failure;
 use super::owner::Owner;
@@ -34,13 +36,50 @@ pub(super) async fn asking<T, F: Future<Output = Result<T, Error>>>(
     let Some(address) = address_to_ask(admin, remote, given).await? else {
         return operation(admin.clone()).await;
     };
+    let (_, target) = target_at(owner, remote, address, NameMap::default())?;
+    let result = operation(with_remote(admin, target.remote.clone())).await;
+    target.close().await.map_err(Error::other)?;
+    result
+}
+
+/// Finds the remote as [`asking`] does. It also reads the remote's entries, so it always needs an address.
+pub(super) async fn rejoin(
+    (owner, admin): (&Owner, &Admin),
+    remote: &str,
+    given: Option<config::Remote>,
+    topics: &[String],
+    mode: Mode,
+) -> Result<Rejoin, Error> {
+    let found = match running_remote(admin, remote) {
+        Some(running) => Some(running),
+        None => address_to_ask(admin, remote, given.map(|to| to.address_as(remote)))
+            .await?
+            .map(|address| (address, NameMap::default())),
+    };
+    let Some((address, names)) = found else {
+        let cause =
+            format!("the address of {remote} is unknown; check the name, or give it with --to");
+        return Err(Error::new(ErrorKind::NotFound, cause));
+    };
+    let (to, target) = target_at(owner, remote, address, names)?;
+    let result = match target.reader(&to) {
+        Ok(reader) => admin.rejoin(&target.remote, &*reader, topics, mode).await,
+        Err(error) => Err(error),
+    };
+    target.close().await.map_err(Error::other)?;
+    result
+}
+
+fn target_at(
+    owner: &Owner,
+    remote: &str,
+    address: String,
+    names: NameMap,
+) -> Result<(config::Remote, Target), Error> {
     let unusable = |cause: &dyn std::fmt::Display| {
         Error::other(format!("cannot ask {remote}, because its address is unusable: {cause}"))
     };
     let to = config::Remote::read(address.into()).map_err(|error| unusable(&error))?;
-    let target = Target::unconnected(owner, remote, &to, <_>::default(), false);
-    let target = target.map_err(|error| unusable(&error))?;
-    let result = operation(with_remote(admin, target.remote.clone())).await;
-    target.close().await.map_err(Error::other)?;
-    result
+    let target = Target::unconnected(owner, remote, &to, names, false);
+    Ok((to, target.map_err(|error| unusable(&error))?))
 }

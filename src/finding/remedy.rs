@@ -21,6 +21,7 @@ pub enum Remedy {
     Why,
     ListQuarantine,
     Resend,
+    Rejoin,
     /// A seek to the start of a Pulsar source's partition, of which the remote has no copy left.
     Refill,
     /// `resend` for a Pulsar source.
@@ -147,6 +148,11 @@ impl Target<'_> {
             Remedy::Resend => {
                 "to send the lost entries again, unless the last run had a wrong address".into()
             }
+            Remedy::Rejoin => {
+                format!(
+                    "if the source was restored from a backup, to continue after what {remote} has"
+                )
+            }
             Remedy::Refill => {
                 format!("only if applications use the topic in {remote}, to refill it there")
             }
@@ -205,6 +211,7 @@ impl Target<'_> {
             Remedy::Why => for_all(&["why"], &[]),
             Remedy::ListQuarantine => for_each(&["quarantine", "list"], &[]),
             Remedy::Resend => for_all(&["resend", "--remote", remote], &["--yes"]),
+            Remedy::Rejoin => for_all(&["rejoin", "--remote", remote], &["--yes"]),
             Remedy::Refill if self.topics.len() > REFILLED_MAX => None,
             Remedy::Refill => for_each(&["seek"], &["--to", "earliest", "--yes"]),
             Remedy::Recopy => {

@@ -35,7 +35,7 @@ mod selected;
 pub(crate) mod selection;
 pub(crate) mod shard;
 pub(crate) mod slots;
-mod stall;
+pub(crate) mod stall;
 mod start;
 mod supervisor;
 mod survey;

@@ -33,7 +33,7 @@ pub struct Remote {
     pub(super) producer: Arc<dyn RemoteProducer>,
     pub(super) is_region: bool,
     /// As the command line takes it.
-    pub(super) address: Option<Arc<str>>,
+    pub(crate) address: Option<Arc<str>>,
     /// The same, until the first replication that reaches the remote has stored it.
     pub(crate) unrecorded_address: Arc<Mutex<Option<String>>>,
     pub(super) limits: Arc<Limits>,
@@ -156,6 +156,10 @@ impl Remote {
     /// The cluster name.
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    pub(crate) fn keeps_watermark(&self) -> bool {
+        self.producer.keeps_watermark()
     }
 
     pub(crate) fn with_address(self, address: String) -> Self {

@@ -20,7 +20,7 @@ pub(super) fn is_blocked(why: &Why) -> bool {
 }
 
 /// Whether the remote has more than the cursor knows of, as after a restore of the source.
-pub(super) fn is_conflict(why: &Why) -> bool {
+pub(crate) fn is_conflict(why: &Why) -> bool {
     matches!(
         why.reason,
         Reason::RemoteAhead { .. }

@@ -562,6 +562,10 @@ impl EmbeddedTopics for Region {
         Some(self.received(&source).await.map_err(|error| error.to_string()))
     }
 
+    async fn topic_names(&self) -> Option<Result<Vec<String>, String>> {
+        Some(self.topics().await.map_err(|error| error.to_string()))
+    }
+
     async fn topic_to_receive(&self, name: &str) -> Result<EmbeddedTopic, OpenError> {
         match self.create_to_receive(name).await {
             Ok(topic) => Ok(topic.expect("a missing topic is created")),

@@ -17,7 +17,8 @@ pub struct CursorMove {
     pub remote: String,
     /// False for a dry run.
     pub done: bool,
-    /// Entries that will not be replicated.
+    /// Entries that will not be replicated. A seek in a region does not count those that the replication would
+    /// filter anyway, such as the remote's own.
     #[serde(rename = "passed_over")]
     pub skipped: u64,
     /// Acknowledged entries that will be sent again.
@@ -49,6 +50,8 @@ pub(crate) struct Resend {
     pub(crate) entries: u64,
     /// An estimate of the lost entries that the source has deleted.
     pub(crate) deleted: u64,
+    /// Describes those entries.
+    pub(crate) hole: Option<String>,
 }
 
 impl Resend {

@@ -1,5 +1,6 @@
 //! Restores, forwarding, and the schemas that travel with them.
 
+mod backups;
 mod history;
 mod mesh;
 mod reports;

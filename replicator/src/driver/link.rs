@@ -8,14 +8,14 @@ use tokio::task::JoinHandle;
 
 use super::failback::{self, Outcome};
 use super::{Event, Shared};
-use crate::failback::{History, Resync};
+use crate::failback::{History, Resync, conflict};
 use crate::machine::{Held, Input, note_disagreement};
 use crate::port::RemotePort;
 use crate::producer::{
     EventSink, OpenedSession, Opening, Prepared, RemoteProducer, RemoteSession, SessionEvents,
 };
 use crate::session::{Incarnation, OpenError, Outgoing, Revision, SessionId, Source, Watermark};
-use crate::source::{Fetched, LogSource, SourceError};
+use crate::source::{LogSource, SourceError};
 use crate::text_cause::TextCause;
 
 /// The session that is open or being opened; at most one of each.
@@ -167,6 +167,7 @@ async fn opened(shared: &Arc<Shared>, remote: &dyn RemoteProducer, opening: Open
             };
             // Without a watermark, nothing shows which log the remote's copies are from.
             let compared = watermark.filter(|_| remote.keeps_watermark());
+            let mut conflicting = None;
             let held = match failback::examine(
                 shared,
                 &events,
@@ -185,7 +186,9 @@ async fn opened(shared: &Arc<Shared>, remote: &dyn RemoteProducer, opening: Open
                 }
                 Ok(Outcome::Held(held)) => Ok(held),
                 Ok(Outcome::Check { is_same_region }) => {
-                    check(&*shared.source, incarnation, watermark, is_same_region).await
+                    let held = check(&*shared.source, incarnation, watermark, is_same_region).await;
+                    conflicting = compared.filter(|_| matches!(held, Ok(Held::Foreign(_))));
+                    held
                 }
                 Err(error) => Err(error),
             };
@@ -194,7 +197,14 @@ async fn opened(shared: &Arc<Shared>, remote: &dyn RemoteProducer, opening: Open
                     if !remote.keeps_watermark() {
                         held = held.or_confirmed(shared.machine.lock().progress());
                     }
-                    note(shared, |progress| held.note(progress)).await;
+                    note(shared, |progress| {
+                        held.note(progress);
+                        match conflicting {
+                            Some(watermark) => conflict::note(progress, Some(watermark.into())),
+                            None => conflict::clear(progress),
+                        }
+                    })
+                    .await;
                     *shared.is_watermark_unreadable.lock() = false;
                     Event::Opened { id, held, theirs, session }
                 }
@@ -231,15 +241,21 @@ async fn opened(shared: &Arc<Shared>, remote: &dyn RemoteProducer, opening: Open
             let message = format!("the remote reported the invalid incarnation {}", newest.0);
             failed(OpenError::Unreachable(message.into()))
         }
-        Err(error @ OpenError::LaterIncarnation { newest, .. }) => {
+        Err(error @ OpenError::LaterIncarnation { newest, watermark, .. }) => {
             note(shared, |progress| {
                 progress.newest_incarnation = progress.newest_incarnation.max(newest.0);
+                conflict::note(progress, watermark);
             })
             .await;
             failed(error)
         }
-        Err(error @ OpenError::LaterRevision { .. }) => {
-            note(shared, note_disagreement).await;
+        Err(error @ OpenError::LaterRevision { watermark, .. }) => {
+            let published = |position| Published { incarnation: incarnation.0, position };
+            note(shared, |progress| {
+                note_disagreement(progress);
+                conflict::note(progress, watermark.map(published));
+            })
+            .await;
             failed(error)
         }
         // An interrupted restore needs an operator, so a single run must not retry for ever.
@@ -304,14 +320,8 @@ async fn check(
         let before = Held::Before(Published { incarnation: sent_in.0, position });
         return Ok(if known { before } else { Held::Foreign(position) });
     }
-    let confirmed = source.progress().published();
-    let agrees = match source.fetch(position).await? {
-        Fetched::Entry(own) => crc32c::crc32c(&own) == checksum,
-        // A region that replaced the lost one has other entries at the same positions.
-        Fetched::Trimmed => is_same_region,
-        // Only the cursor can still confirm that this entry was replicated.
-        Fetched::Lost(_) => confirmed >= Some(position),
-        Fetched::Absent => false,
-    };
+    let is_confirmed = source.progress().published() >= Some(position);
+    let own = source.fetch(position).await?;
+    let agrees = conflict::is_same_entry(&own, Some(checksum), is_same_region, is_confirmed);
     Ok(if agrees { Held::Through(Some(position)) } else { Held::Foreign(position) })
 }

@@ -22,6 +22,7 @@
 //! 4. A replicator blocks if its log may not continue where the remote's copies end, or if it would
 //!    skip more entries than the restore has delivered (`tally`).
 
+pub(crate) mod conflict;
 mod history;
 mod id;
 mod marks;

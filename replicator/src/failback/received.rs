@@ -39,6 +39,11 @@ impl Received {
     pub fn absent() -> Self {
         Self { history: Some(History::default()), is_empty: true, ..Self::default() }
     }
+
+    /// Whether another region with the name `cluster` has written the watermark. `instance` is the ID of this one.
+    pub fn is_of_other_region(&self, cluster: &str, instance: u64) -> bool {
+        self.history.as_ref().is_some_and(|theirs| theirs.knows_other_instance(cluster, instance))
+    }
 }
 
 /// The checksum that a watermark has for this entry of the source.

@@ -6,6 +6,7 @@
 use georepl_cursor::{Position, Progress, Published};
 
 use crate::change::next_incarnation;
+use crate::session::Incarnation;
 
 /// The last entry before the start follows, unless there is none. The value is the incarnation.
 const PREFIX: &str = "seek.after/";
@@ -32,6 +33,11 @@ pub(super) fn covered_by(watermark: Published, progress: &Progress) -> Option<Po
     // Incarnation 0 is a restore, whose entries no seek has sent.
     let lost = seeks(progress).filter(|seek| (1..seek.1).contains(&watermark.incarnation));
     lost.map(|seek| seek.0).chain([Some(watermark.position)]).min()?
+}
+
+/// Whether [`note_seek`] has recorded where this incarnation starts.
+pub(super) fn is_noted(progress: &Progress, incarnation: Incarnation) -> bool {
+    seeks(progress).any(|seek| seek.1 == incarnation.0)
 }
 
 fn seeks(progress: &Progress) -> impl Iterator<Item = (Option<Position>, u64)> {

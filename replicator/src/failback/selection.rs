@@ -8,7 +8,7 @@ use super::history::History;
 use super::id::Id;
 use super::marks::Marks;
 use super::record::Record;
-use crate::filter::Scope;
+use crate::filter::{Scope, Verdict, decide};
 use crate::message::{Facts, OriginTag, Relay, Spliced, Splicer};
 
 /// The entries that one session sends.
@@ -132,6 +132,39 @@ impl Selection {
     /// cannot tell its lost messages from its new ones.
     pub(crate) fn id_of(&self, facts: &Facts<'_>, local: &str) -> Option<Id> {
         Id::of(facts).filter(|id| id.log != self.log || facts.replicated_from() != Some(local))
+    }
+
+    /// Whether this cursor may send an entry, as far as its properties show.
+    pub(crate) fn may_send(
+        &self,
+        facts: &Facts<'_>,
+        position: Position,
+        local: &str,
+        remote: &str,
+    ) -> bool {
+        let is_of_lost_log = match facts.replicated_from() {
+            Some(origin) if origin == local => self.log != 0,
+            Some(origin) if origin == remote => {
+                Id::of(facts).is_some_and(|id| Some(id.log) < self.record.remote_log)
+            }
+            _ => false,
+        };
+        is_of_lost_log
+            || decide(facts, remote) == Verdict::Send
+            || self.scope.relay(facts, position, local, remote).is_some()
+    }
+
+    /// Whether this cursor has to send an entry. A message of a transaction may have been aborted.
+    pub(crate) fn must_send(
+        &self,
+        facts: &Facts<'_>,
+        position: Position,
+        local: &str,
+        remote: &str,
+    ) -> bool {
+        !facts.is_in_transaction()
+            && (decide(facts, remote) == Verdict::Send
+                || self.requires(facts, position, local, remote))
     }
 
     /// Whether this cursor must have sent another cluster's entry, as far as its properties show.

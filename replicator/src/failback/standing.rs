@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 
-use georepl_cursor::{Position, Progress};
+use georepl_cursor::{Position, Progress, Published};
 
+use super::conflict::{self, has_conflict, is_same_entry};
 use super::history::{History, Request};
 use super::plan::{Handshake, Recheck};
 use super::received::Received;
-use crate::machine::Held;
+use crate::machine::{Held, note_disagreement};
 use crate::session::{Incarnation, Watermark};
+use crate::source::Fetched;
 
 /// A replication cursor. Read it before the remote's watermark, or a later receipt looks like a loss.
 #[derive(Clone, Debug, Default)]
@@ -38,7 +40,7 @@ pub enum Standing {
     Lost,
     /// One side was restored from another region. Only a handshake can adapt the cursor.
     Restored,
-    /// It knows a later incarnation or revision, as after a restore of the source from a backup.
+    /// It knows a later state of the source, as after a restore of the source from a backup.
     Ahead,
 }
 
@@ -47,7 +49,7 @@ pub enum Standing {
 pub struct Comparison {
     /// The verdict.
     pub standing: Standing,
-    /// The cursor's progress with the loss, or without one that is over.
+    /// The cursor's progress with the loss or the conflict, or without one that is over.
     pub progress: Progress,
     /// A handshake would change nothing on either side, provided that the source has the entry at the
     /// watermark.
@@ -85,11 +87,13 @@ impl CursorState {
         if handshake.is_due() || theirs.is_some_and(|theirs| theirs.admit(local).is_err()) {
             return unchanged(Standing::Restored);
         }
-        if version.is_gt() {
-            return unchanged(Standing::Ahead);
+        // A rejected handshake reports too little to refute a conflict.
+        if version.is_gt() || (theirs.is_none() && has_conflict(progress)) {
+            return self.ahead(received);
         }
 
         let (mut after, recheck) = (progress.clone(), handshake.recheck());
+        conflict::clear(&mut after);
         if let Some((lost @ Recheck::Lost { .. }, theirs)) = recheck.zip(theirs) {
             lost.apply(&mut after, theirs, local);
         }
@@ -107,7 +111,7 @@ impl CursorState {
         held.note(&mut after);
         let standing = match held.checked(&after) {
             Err(_) if after.loss.is_some() => Standing::Lost,
-            Err(_) => return unchanged(Standing::Ahead),
+            Err(_) => return self.ahead(received),
             Ok(_) if received.incarnation == 0 && watermark.is_none() => Standing::New,
             Ok(_) => Standing::Intact,
         };
@@ -119,11 +123,42 @@ impl CursorState {
             && !received.has_expired;
         Comparison { standing, progress: after, is_settled }
     }
+
+    /// The remote's last entry, if only the source's log can show that the source has sent it.
+    pub fn entry_to_check(&self, received: &Received) -> Option<Position> {
+        let Self { progress, log, .. } = self;
+        let is_confirmed = received.watermark == progress.last_published && !has_conflict(progress);
+        let is_current = |last: &Published| last.incarnation >= progress.incarnation.max(*log);
+        received.watermark.filter(is_current).filter(|_| !is_confirmed).map(|last| last.position)
+    }
+
+    /// As [`compare`](Self::compare), with what the source has at the [entry to check](Self::entry_to_check).
+    /// `instance` is the ID of the source's region, or 0.
+    pub fn compare_entry(&self, received: &Received, own: &Fetched, instance: u64) -> Comparison {
+        let Self { local, progress, .. } = self;
+        let is_same_region =
+            progress.last_published.is_some() || !received.is_of_other_region(local, instance);
+        let is_confirmed = progress.last_published >= received.watermark;
+        match self.compare(received) {
+            found if found.standing == Standing::Restored => found,
+            found if is_same_entry(own, received.checksum, is_same_region, is_confirmed) => found,
+            _ => self.ahead(received),
+        }
+    }
+
+    /// Records the conflict as a handshake does.
+    fn ahead(&self, received: &Received) -> Comparison {
+        let mut progress = Progress { loss: None, ..self.progress.clone() };
+        progress.newest_incarnation = progress.newest_incarnation.max(received.incarnation);
+        note_disagreement(&mut progress);
+        conflict::note(&mut progress, received.watermark);
+        Comparison { standing: Standing::Ahead, progress, is_settled: false }
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use georepl_cursor::{Loss, Published};
+    use georepl_cursor::Loss;
 
     use super::*;
 
@@ -154,6 +189,24 @@ mod tests {
             assert_eq!((found.standing, found.is_settled), (standing, is_settled), "{watermark:?}");
             let loss = (standing == Standing::Lost).then_some(Loss { left: watermark });
             assert_eq!(found.progress.loss, loss);
+        }
+    }
+
+    #[test]
+    fn unconfirmed_entry_that_the_source_lacks_is_a_conflict_until_the_remote_agrees() {
+        assert_eq!(cursor().entry_to_check(&received(2, at(2, "7:5"))), None);
+        let later = Received { checksum: Some(crc32c::crc32c(b"m")), ..received(2, at(2, "7:9")) };
+        assert_eq!(cursor().entry_to_check(&later), "7:9".parse().ok());
+        for (own, standing) in [
+            (Fetched::Entry("m".into()), Standing::Intact),
+            (Fetched::Entry("other".into()), Standing::Ahead),
+            (Fetched::Absent, Standing::Ahead),
+        ] {
+            let Comparison { standing: found, progress, .. } =
+                cursor().compare_entry(&later, &own, 0);
+            assert_eq!((found, has_conflict(&progress)), (standing, standing == Standing::Ahead));
+            let agreed = CursorState { progress, ..cursor() }.compare(&received(2, at(2, "7:5")));
+            assert!(!has_conflict(&agreed.progress));
         }
     }
 

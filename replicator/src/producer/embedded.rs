@@ -35,7 +35,7 @@ pub(super) use serving::{BATCH_BYTES_MAX, next_batch};
 
 use super::remote::{OpenedSession, Opening, RemoteProducer, SessionEvents, Watermarks};
 use super::target::{self, Target};
-use super::watermarks::CONCURRENT_TOPICS;
+use super::watermarks::{CONCURRENT_TOPICS, without};
 use crate::failback::received::Received;
 use crate::failback::{History, Request, Returns};
 use crate::message::{BrokerEntryMetadata, Frame, FrameError, Origin, Unstamped};
@@ -482,6 +482,12 @@ pub trait EmbeddedTopics: Send + Sync {
     async fn received_from(&self, _source: Source) -> Option<Result<Received, String>> {
         None
     }
+
+    /// The full names of all topics. `None` if that is not supported. Not part of the stable API.
+    #[doc(hidden)]
+    async fn topic_names(&self) -> Option<Result<Vec<String>, String>> {
+        None
+    }
 }
 
 /// A region in this process, as a remote.
@@ -525,6 +531,16 @@ impl RemoteProducer for EmbeddedRemote {
         };
         let reads = stream::iter(0..topics.len()).map(read).buffered(CONCURRENT_TOPICS);
         Ok(reads.collect::<Vec<_>>().await.into_iter().collect())
+    }
+
+    async fn list_topics(
+        &self,
+        _: &Arc<str>,
+        except: &[Arc<str>],
+    ) -> Result<Option<Vec<Arc<str>>>, OpenError> {
+        let names = self.topics.topic_names().await.transpose();
+        let names = names.map_err(|cause| OpenError::Unreachable(cause.into()))?;
+        Ok(names.map(|names| without(names, except)))
     }
 }
 

@@ -163,6 +163,17 @@ pub trait RemoteProducer: Send + Sync {
         Ok(None)
     }
 
+    /// The remote's topics that may have entries of `cluster`, other than those in `except`. `None` if the remote
+    /// does not support that. Not part of the stable API.
+    #[doc(hidden)]
+    async fn list_topics(
+        &self,
+        _cluster: &Arc<str>,
+        _except: &[Arc<str>],
+    ) -> Result<Option<Vec<Arc<str>>>, OpenError> {
+        Ok(None)
+    }
+
     /// Connects if necessary, and returns a number that changes with each new connection. `None` if
     /// the remote has no connections. Not part of the stable API.
     #[doc(hidden)]

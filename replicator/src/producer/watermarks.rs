@@ -4,6 +4,7 @@
 //! session ID gets its newest one. The next ID with incarnation 0 then gets the watermark. Neither
 //! needs the cursor, but the first creates a missing topic.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::{StreamExt, stream};
@@ -63,6 +64,12 @@ pub async fn read_watermark(
         Ok(listed) => listed?.pop(),
         Err(error) => Some(Err(error.to_string())),
     }
+}
+
+/// The `names` that are not in `except`.
+pub fn without(names: Vec<String>, except: &[Arc<str>]) -> Vec<Arc<str>> {
+    let except = BTreeSet::from_iter(except);
+    names.into_iter().map(Arc::from).filter(|name| !except.contains(name)).collect()
 }
 
 async fn by_handshakes(remote: &dyn RemoteProducer, source: Source) -> Result<Received, String> {

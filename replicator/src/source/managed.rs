@@ -13,6 +13,24 @@ use georepl_storage::MetadataError;
 use super::interface::{Fetched, LogSource, ProgressUpdate, Scan, SourceError};
 use crate::message::Frame;
 
+/// What a topic has at a position.
+///
+/// # Errors
+/// The topic is closed, or its storage does not respond.
+pub async fn fetch_entry(
+    topic: &ManagedLedger,
+    position: Position,
+) -> Result<Fetched, SourceError> {
+    match topic.read_at(position).await {
+        Ok(entry) => Ok(Fetched::Entry(entry.payload)),
+        Err(ReadError::NoSuchEntry { .. }) if topic.is_trimmed(position) => Ok(Fetched::Trimmed),
+        Err(ReadError::NoSuchEntry { .. }) => Ok(Fetched::Absent),
+        Err(error @ ReadError::Closed { .. }) => Err(SourceError::closed(error)),
+        Err(error) if error.lost().is_some() => Ok(Fetched::Lost(error.to_string().into())),
+        Err(error) => Err(SourceError::unavailable(error)),
+    }
+}
+
 #[async_trait]
 impl LogSource for ManagedCursor {
     async fn acquire(&self) -> Result<u64, SourceError> {
@@ -78,16 +96,7 @@ impl LogSource for ManagedCursor {
     }
 
     async fn fetch(&self, position: Position) -> Result<Fetched, SourceError> {
-        match self.ledger().read_at(position).await {
-            Ok(entry) => Ok(Fetched::Entry(entry.payload)),
-            Err(ReadError::NoSuchEntry { .. }) if self.ledger().is_trimmed(position) => {
-                Ok(Fetched::Trimmed)
-            }
-            Err(ReadError::NoSuchEntry { .. }) => Ok(Fetched::Absent),
-            Err(error @ ReadError::Closed { .. }) => Err(SourceError::closed(error)),
-            Err(error) if error.lost().is_some() => Ok(Fetched::Lost(error.to_string().into())),
-            Err(error) => Err(SourceError::unavailable(error)),
-        }
+        fetch_entry(self.ledger(), position).await
     }
 
     async fn last_position(&self) -> Result<Option<Position>, SourceError> {

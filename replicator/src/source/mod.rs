@@ -105,7 +105,7 @@ mod interface;
 mod log;
 mod log_cursor;
 mod logs;
-mod managed;
+pub(crate) mod managed;
 mod tail;
 pub(crate) mod topic_log;
 

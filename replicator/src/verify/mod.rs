@@ -6,7 +6,9 @@
 
 mod comparison;
 mod content;
+pub(crate) mod continuation;
 mod encoding;
+pub(crate) mod filtered;
 mod passes;
 mod provenance;
 mod record;

@@ -19,6 +19,7 @@ use super::record::{Copied, Digest, Expectation, Item, Original, Series, VerifyE
 use super::report::Report;
 use super::restored::Skipped;
 use super::scan::{CopyReader, Scan, Stored, expectation, merge, select_originals};
+use crate::failback::conflict::LostEntries;
 use crate::failback::{Id, Record, Selection, last_kept, late_start};
 use crate::filter::{Verdict, decide};
 use crate::message::Facts;
@@ -48,6 +49,8 @@ struct Source {
     kept: Option<Option<Position>>,
     /// The remote has never had these, so it cannot have trimmed them.
     quarantined: BTreeSet<Position>,
+    /// The source has lost these in restores from a backup, and an operator has accepted that.
+    lost: Vec<LostEntries>,
     /// The cursor has started after this entry on purpose.
     late_start: OnceLock<Position>,
     /// Set for a source that delivers only committed messages.
@@ -89,6 +92,7 @@ impl Passes {
             mark_delete,
             kept: progress.loss.and_then(|_| last_kept(progress).ok()),
             quarantined: progress.kept.keys().copied().collect(),
+            lost: LostEntries::of(progress),
             late_start: OnceLock::new(),
             needed,
             skipped,
@@ -216,7 +220,9 @@ impl Passes {
             if found != series && is_comparable {
                 source.found.lock().insert(found);
             }
-            if found == series && replaced.iter().any(|strays| strays.include(&copy)) {
+            let is_lost = [Series::Own(source.log), Series::Relayed(source.log)].contains(&found)
+                && source.lost.iter().any(|lost| lost.include(&copy));
+            if found == series && (is_lost || replaced.iter().any(|strays| strays.include(&copy))) {
                 count.fetch_add(1, Ordering::Relaxed);
                 return None;
             }

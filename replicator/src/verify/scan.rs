@@ -1,6 +1,7 @@
 //! Reads topics in batches and drives the comparison.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -83,7 +84,15 @@ pub trait CopyReader: Send + Sync {
 
 /// Scans a topic up to its current end. It uses no cursor, so it does not delay trimming.
 pub fn scan_topic(topic: ManagedLedger) -> Scan<Stored> {
-    let (start, end) = (topic.start(), topic.end());
+    let all = topic.start()..topic.end();
+    scan_range(topic, all)
+}
+
+/// As [`scan_topic`], for a part of the topic.
+pub(super) fn scan_range(
+    topic: ManagedLedger,
+    Range { start, end }: Range<Offset>,
+) -> Scan<Stored> {
     let batches = stream::try_unfold(None, move |from: Option<Offset>| {
         let topic = topic.clone();
         async move {

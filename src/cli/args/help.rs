@@ -25,7 +25,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("Daemon", &["run", "reload", "serve"]),
     ("Diagnosis", &["status", "why", "stats-internal"]),
     ("Message", &["publish", "consume", "topic"]),
-    ("Backlog", &["resend", "seek", "skip", "clear", "quarantine"]),
+    ("Backlog", &["resend", "rejoin", "seek", "skip", "clear", "quarantine"]),
     ("Storage", &["quorums", "bookie", "ledger", "autorecovery"]),
     ("Other", &["demo", "completions", "man"]),
 ];

@@ -181,7 +181,7 @@ fn fill(command: &Command, flags: &mut Flags) -> Result<(), Error> {
             remote = Some(name);
         }
     }
-    if let (Some(file), Some((_, name)), "resend") =
+    if let (Some(file), Some((_, name)), "resend" | "rejoin") =
         (&file, flags.find("--remote"), command.get_name())
         && !flags.has("--to")
         && let Some(address) = name.to_str().and_then(|name| file.address_to_ask(name))

@@ -323,6 +323,27 @@ Examples:
         #[command(flatten)]
         confirm: Confirmation,
     },
+    /// Continue replicating after the source was restored from a backup.
+    ///
+    /// It compares each topic with its copy at the remote, and seeks past the last entry that the remote has. Messages
+    /// that were published since the restore are sent, so the producers may already be running. A topic that only the
+    /// remote has continues when it is created again. The source does not get its lost messages back.
+    ///
+    /// A daemon then continues; without one, run replicate afterwards. It exits with 1 if it cannot continue a topic.
+    #[command(after_help = "\
+Examples:
+  georepl rejoin --region data/west --remote east --dry-run
+  georepl rejoin --region data/west --remote east --yes")]
+    Rejoin {
+        #[command(flatten)]
+        of: PauseArgs,
+        /// The remote's address. It is used only if no replication is running [default: the address in --config, or
+        /// that of the last replication]
+        #[arg(long, value_name = "ADDRESS", value_parser = OsStringValueParser::new().try_map(Remote::read))]
+        to: Option<Remote>,
+        #[command(flatten)]
+        confirm: Confirmation,
+    },
     /// Reset a replication cursor to a position or a time.
     #[command(after_help = "\
 Examples:

@@ -75,7 +75,7 @@ fn recopied(out: &mut dyn Write, report: &RemoteChange) -> io::Result<Health> {
 }
 
 fn resent(out: &mut dyn Write, report: &RemoteChange) -> io::Result<Health> {
-    let RemoteChange { remote, done, changed, unchanged, backlog, lost, .. } = report;
+    let RemoteChange { remote, done, changed, unchanged, backlog, lost, holes, .. } = report;
     let will = if *done { "will" } else { "would" };
     let (entries, topics) = (counted(*backlog, "entry"), counted(changed.len(), "topic"));
     if !changed.is_empty() {
@@ -85,12 +85,15 @@ fn resent(out: &mut dyn Write, report: &RemoteChange) -> io::Result<Health> {
     if !unchanged.is_empty() {
         writeln!(out, "{remote} has lost nothing of {}", counted(unchanged.len(), "topic"))?;
     }
-    if *lost > 0 {
+    // An owner of an earlier release does not name the topics.
+    if *lost > 0 && holes.is_empty() {
         writeln!(
             out,
             "{remote} may also lack an unknown number of entries that the source has deleted"
         )?;
     }
+    by_topic(out, if *done { "keeps a hole" } else { "would keep a hole" }, holes)?;
+    by_topic(out, "not selected", &report.unselected)?;
     failures(out, "not changed", &report.failed)
 }
 
@@ -159,14 +162,23 @@ fn changes(
     failures(out, "not changed", &report.failed)
 }
 
-fn failures(
+pub(super) fn failures(
     out: &mut dyn Write,
     effect: &str,
     causes: &BTreeMap<String, String>,
 ) -> io::Result<Health> {
+    by_topic(out, effect, causes)?;
+    Ok(if causes.is_empty() { Health::Healthy } else { Health::Unhealthy })
+}
+
+/// Prints each topic's cause after its `effect`.
+pub(super) fn by_topic(
+    out: &mut dyn Write,
+    effect: &str,
+    causes: &BTreeMap<String, String>,
+) -> io::Result<()> {
     let findings = causes
         .iter()
         .map(|(topic, cause)| Finding::new("failed", cause).context(effect).topic(&**topic));
-    View::new(None, false).findings(out, "", &Vec::from_iter(findings))?;
-    Ok(if causes.is_empty() { Health::Healthy } else { Health::Unhealthy })
+    View::new(None, false).findings(out, "", &Vec::from_iter(findings))
 }

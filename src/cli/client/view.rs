@@ -162,7 +162,8 @@ mod tests {
         Some(match remedy {
             Remedy::Why => Remedy::ListQuarantine,
             Remedy::ListQuarantine => Remedy::Resend,
-            Remedy::Resend => Remedy::Refill,
+            Remedy::Resend => Remedy::Rejoin,
+            Remedy::Rejoin => Remedy::Refill,
             Remedy::Refill => Remedy::Recopy,
             Remedy::Recopy => Remedy::Seek { to: "3:17".into() },
             Remedy::Seek { .. } => Remedy::AcceptGap,

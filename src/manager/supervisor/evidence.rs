@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use georepl_cursor::{ManagedCursor, Progress};
+use georepl_replicator::__private::has_conflict;
 use georepl_replicator::{EmbeddedTopic, Reason, Replicator, State, failback};
 use tokio::time::timeout;
 
@@ -33,6 +34,7 @@ pub(super) struct Evidence<'a> {
 #[derive(Clone, Copy)]
 pub(super) struct Known {
     has_published: bool,
+    /// On either side.
     has_loss: bool,
     remote_log: Option<u64>,
 }
@@ -41,7 +43,7 @@ impl Known {
     pub(super) fn of(progress: &Progress) -> Self {
         Self {
             has_published: progress.last_published.is_some(),
-            has_loss: progress.loss.is_some(),
+            has_loss: progress.loss.is_some() || has_conflict(progress),
             remote_log: failback::remote_log(progress),
         }
     }

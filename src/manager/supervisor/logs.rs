@@ -106,9 +106,10 @@ impl<'a> LogAttempt<'a> {
             return Ok(0);
         }
         let topics = [self.job.topic().to_owned()];
-        let has_all = |Checked { before, received, .. }: &Checked| {
+        let has_all = |Checked { cursor, received, .. }: &Checked| {
             received.watermark.is_some_and(|last| {
-                last.incarnation == before.incarnation && last.position.entry.get() + 1 >= start
+                last.incarnation == cursor.progress.incarnation
+                    && last.position.entry.get() + 1 >= start
             })
         };
         match ask(self.source, remote, &topics, Fallback::Handshakes).await.remove(0) {

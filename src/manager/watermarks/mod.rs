@@ -7,6 +7,7 @@ mod question;
 mod queue;
 mod record;
 mod registry;
+pub(crate) mod remote_only;
 mod watch;
 
 pub(crate) use self::question::{Answer, Checked, ask};

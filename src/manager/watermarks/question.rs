@@ -4,16 +4,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
-use georepl_cursor::Progress;
+use georepl_cursor::Position;
 use georepl_replicator::__private::{
-    Comparison, CursorState, Fallback, Received, Watermarks, read_watermarks,
+    Comparison, CursorState, Fallback, Received, Standing, Watermarks, fetch_entry, has_conflict,
+    read_watermarks,
 };
+use georepl_replicator::source::{Fetched, LogSource};
+use georepl_replicator::{EmbeddedTopic, OpenError};
 use tokio::time::timeout;
 
 use crate::error::{Error, ErrorKind};
 use crate::manager::remote::Remote;
 use crate::source::region::{lookup, stops};
-use crate::source::{Mode, RunOptions, TopicSource};
+use crate::source::{Link, Mode, RunOptions, TopicSource};
 
 pub(super) const PAGE_TOPICS: usize = 256;
 pub(super) const CONCURRENT_TOPICS: usize = 32;
@@ -21,8 +24,10 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A cursor, compared with what the remote has.
 pub(crate) struct Checked {
-    /// The cursor's progress before the request.
-    pub(crate) before: Progress,
+    /// As it was before the request.
+    pub(crate) cursor: CursorState,
+    /// The topic's name at the remote.
+    pub(crate) remote_topic: Arc<str>,
     pub(crate) received: Received,
     pub(crate) comparison: Comparison,
     /// An earlier question has left the stop record [`stops::UNCHECKED`].
@@ -30,10 +35,72 @@ pub(crate) struct Checked {
 }
 
 impl Checked {
-    pub(crate) fn new(cursor: &CursorState, received: Received) -> Self {
-        let (before, comparison) = (cursor.progress.clone(), cursor.compare(&received));
-        Self { before, received, comparison, was_unchecked: false }
+    /// Like a handshake, it reads the source's entry at a watermark that the cursor has not recorded.
+    pub(crate) async fn new(
+        source: &dyn TopicSource,
+        (topic, remote_topic): (&str, Arc<str>),
+        cursor: CursorState,
+        received: Received,
+    ) -> Result<Self, Error> {
+        let own = match cursor.entry_to_check(&received) {
+            Some(position) => fetch(source, (topic, &cursor.remote), position).await?,
+            None => None,
+        };
+        let comparison = match own {
+            Some((own, instance)) => cursor.compare_entry(&received, &own, instance),
+            None => cursor.compare(&received),
+        };
+        Ok(Self { cursor, remote_topic, received, comparison, was_unchecked: false })
     }
+
+    /// Compares with the cursor that a region would create at the topic's start. `None` unless that has a conflict.
+    pub(crate) async fn without_cursor(
+        source: &dyn TopicSource,
+        (topic, remote): Link<'_>,
+        remote_topic: Arc<str>,
+        received: Received,
+    ) -> Answer {
+        let Some(region) = source.region() else { return Ok(None) };
+        let ledger = region.observe(topic).await?;
+        let cursor = CursorState {
+            local: region.name().clone(),
+            remote: remote.into(),
+            log: EmbeddedTopic::stored_log_id(&ledger).await?,
+            next: ledger.position_of(ledger.start()),
+            ..CursorState::default()
+        };
+        let checked = Self::new(source, (topic, remote_topic), cursor, received).await?;
+        Ok((checked.comparison.standing == Standing::Ahead).then_some(checked))
+    }
+
+    /// Whether it shows a loss on either side that the cursor has not stored.
+    pub(super) fn is_new_loss(&self) -> bool {
+        match self.comparison.standing {
+            Standing::Lost => self.cursor.progress.loss.is_none(),
+            Standing::Ahead => !has_conflict(&self.cursor.progress),
+            Standing::Intact | Standing::New | Standing::Restored => false,
+        }
+    }
+}
+
+/// The source's entry, with the ID of its region or 0. `None` if another process owns the topic. A view may lack that
+/// one's last entries, and its own handshake compares them.
+async fn fetch(
+    source: &dyn TopicSource,
+    link @ (topic, _): Link<'_>,
+    position: Position,
+) -> Result<Option<(Fetched, u64)>, Error> {
+    if let Some(logs) = source.logs() {
+        let Ok(cursor) = logs.cursor(link, Mode::DryRun).await else { return Ok(None) };
+        return Ok(Some((cursor.fetch(position).await?, 0)));
+    }
+    let Some(region) = source.region() else { return Ok(None) };
+    if region.other_owner(topic).await.is_some() {
+        return Ok(None);
+    }
+    let ledger = lookup::topic_for(region, topic, Mode::DryRun).await?;
+    let instance = region.instance().await.map_err(Error::other)?;
+    Ok(Some((fetch_entry(&ledger, position).await?, instance)))
 }
 
 /// `None` if the topic has no cursor for the remote. The error is `Unreachable` if the whole request
@@ -76,15 +143,22 @@ async fn ask_page(
             names.push(stored.unwrap_or_else(|| remote.topic_name(topic)).into());
         }
     }
-    let mut listed = request(source.name(), remote, &names, fallback).await?.into_iter();
-    let answer = |cursor: Result<Option<(CursorState, bool)>, Error>| {
-        let Some((cursor, was_unchecked)) = cursor? else { return Ok(None) };
-        let received = listed.next().expect("each name has a result").map_err(|cause| {
-            Error::other(format!("{} cannot report what it has: {cause}", remote.name()))
-        })?;
-        Ok(Some(Checked { was_unchecked, ..Checked::new(&cursor, received) }))
+    let listed = request(source.name(), remote, &names, fallback).await?;
+    let mut listed = names.into_iter().zip(listed);
+    let answer = |(index, cursor): (usize, Result<Option<(CursorState, bool)>, Error>)| {
+        let found = cursor.map(|cursor| cursor.and_then(|cursor| Some((cursor, listed.next()?))));
+        Box::pin(async move {
+            let Some(((cursor, was_unchecked), (name, received))) = found? else { return Ok(None) };
+            let received = received.map_err(|cause| {
+                Error::other(format!("{} cannot report what it has: {cause}", remote.name()))
+            })?;
+            // The other kinds stand for a failure of the whole request.
+            let checked = Checked::new(source, (&topics[index], name), cursor, received).await;
+            Ok(Some(Checked { was_unchecked, ..checked.map_err(Error::other)? }))
+        })
     };
-    Ok(cursors.into_iter().map(answer).collect())
+    let answers = Vec::from_iter(cursors.into_iter().enumerate().map(answer));
+    Ok(stream::iter(answers).buffered(CONCURRENT_TOPICS).collect().await)
 }
 
 /// One result for each of the remote's topic `names`.
@@ -94,16 +168,23 @@ pub(super) async fn request(
     names: &[Arc<str>],
     fallback: Fallback,
 ) -> Result<Watermarks, Error> {
-    let (read, name) =
-        (read_watermarks(&*remote.producer, (cluster, names), fallback), remote.name());
-    let cause = match timeout(PAGE_TIMEOUT, read).await {
-        Ok(Ok(Some(listed))) => return Ok(listed),
-        Ok(Ok(None)) => {
-            return Err(Error::invalid(format!(
-                "{name} keeps no watermarks; find what it lacks with georepl verify, and send that \
-                 with georepl seek"
-            )));
-        }
+    let read = read_watermarks(&*remote.producer, (cluster, names), fallback);
+    in_time(remote, read).await?.ok_or_else(|| {
+        Error::invalid(format!(
+            "{} keeps no watermarks; find what it lacks with georepl verify, and send that with georepl seek",
+            remote.name()
+        ))
+    })
+}
+
+/// Limits one request to the remote.
+pub(super) async fn in_time<T>(
+    remote: &Remote,
+    request: impl Future<Output = Result<T, OpenError>>,
+) -> Result<T, Error> {
+    let name = remote.name();
+    let cause = match timeout(PAGE_TIMEOUT, request).await {
+        Ok(Ok(response)) => return Ok(response),
         Ok(Err(error)) => error.to_string(),
         Err(_) => format!("it has not responded in {PAGE_TIMEOUT:?}"),
     };

@@ -12,7 +12,7 @@ use crate::manager::slots::{Access, Slots};
 use crate::source::region::{lookup, stops};
 use crate::source::{Link, Mode, TopicSource};
 
-/// Stores a loss or its end, and makes the replication read its cursor again. Returns false if the
+/// Stores a loss on either side or its end, and makes the replication read its cursor again. Returns false if the
 /// cursor has changed since the question. It writes nothing if the result is no news.
 pub(crate) async fn record(
     source: &dyn TopicSource,
@@ -20,9 +20,9 @@ pub(crate) async fn record(
     (topic, remote): Link<'_>,
     checked: &Checked,
 ) -> Result<bool, Error> {
-    let Checked { before, comparison, was_unchecked, .. } = checked;
+    let Checked { cursor, comparison, was_unchecked, .. } = checked;
     let is_checked_now = *was_unchecked && comparison.standing != Standing::Restored;
-    if comparison.progress == *before && !is_checked_now {
+    if comparison.progress == cursor.progress && !is_checked_now {
         return Ok(true);
     }
     if let Some(logs) = source.logs() {
@@ -40,7 +40,8 @@ pub(crate) async fn record(
     if access.replicator().is_none() {
         cursor.close().await?;
     }
-    if is_current && (is_checked_now || comparison.progress.loss.is_none()) {
+    let agrees = comparison.progress.loss.is_none() && comparison.standing != Standing::Ahead;
+    if is_current && (is_checked_now || agrees) {
         stops::record(&ledger, remote, None).await;
     }
     Ok(is_current)
@@ -50,8 +51,9 @@ pub(crate) async fn record(
 async fn store_if_current(
     cursor: &dyn LogSource,
     access: &Access,
-    Checked { before, comparison, .. }: &Checked,
+    checked: &Checked,
 ) -> Result<bool, Error> {
+    let (before, comparison) = (&checked.cursor.progress, &checked.comparison);
     if cursor.progress() != *before {
         return Ok(false);
     }

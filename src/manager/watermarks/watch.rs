@@ -3,7 +3,8 @@
 //! | When | Topics |
 //! |---|---|
 //! | The connection is new, or the interval has passed. | Those that this process follows |
-//! | A topic has shown a loss or a restore. | Also those that nothing replicates now |
+//! | The first contact | Also those that only the remote has |
+//! | A topic has shown a loss on either side, or a restore. | Also those that nothing replicates now |
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -21,6 +22,7 @@ use tokio::time::{Instant, timeout};
 use super::question::{Answer, CONCURRENT_TOPICS, PAGE_TOPICS, ask};
 use super::queue::Queue;
 use super::record::record;
+use super::remote_only;
 use crate::error::{Error, ErrorKind};
 use crate::manager::assess::Reason;
 use crate::manager::remote::Remote;
@@ -77,6 +79,8 @@ struct Schedule {
     connection: Option<u64>,
     /// When that was, and the interval until the next time.
     asked: Option<(Instant, Duration)>,
+    /// Whether the remote was asked for the topics that only it has. A restore needs a restart, so once is enough.
+    has_listed: bool,
 }
 
 impl RemoteWatch {
@@ -148,6 +152,13 @@ impl RemoteWatch {
             match self.ask_followers(&followers, is_reconnected).await {
                 Ok(()) => schedule.connection = connection.clone().unwrap_or_default(),
                 Err(error) => tracing::debug!(remote = self.remote.name(), "{error}; will retry"),
+            }
+            if !schedule.has_listed {
+                let listed = remote_only::prepare_for_recreation(&self.region, &self.remote).await;
+                schedule.has_listed = !listed.is_err_and(|error| {
+                    tracing::debug!(remote = self.remote.name(), "{error}");
+                    error.kind() == ErrorKind::Unreachable
+                });
             }
             if connection == Ok(None) {
                 self.state.lock().is_answering = false;
@@ -248,11 +259,7 @@ impl RemoteWatch {
             };
             for answer in &answers {
                 match answer {
-                    Ok(Some(it))
-                        if it.before.loss.is_none() && it.comparison.standing == Standing::Lost =>
-                    {
-                        result = result.and(Ok(true));
-                    }
+                    Ok(Some(checked)) if checked.is_new_loss() => result = result.and(Ok(true)),
                     Err(error) if is_of_request(error) => result = Err(error.clone()),
                     _ => {}
                 }

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use georepl_cursor::{Position, Progress, StartAt};
-use georepl_replicator::__private::{TopicLog, checksum_of};
+use georepl_replicator::__private::{TopicLog, checksum_of, has_conflict};
 use georepl_replicator::failback;
 use georepl_replicator::source::{Fetched, LogCursor, LogSource};
 
@@ -46,7 +46,9 @@ impl Lost {
 
 /// The loss on either side, unless an operator has resolved it.
 pub(crate) fn unresolved(cursor: &LogCursor) -> Option<Finding> {
-    let at_source = || Some(Finding::with_figures("source-loss", of_source(cursor)?));
+    let rejoin = has_conflict(&cursor.progress()).then_some(Remedy::Rejoin);
+    let at_source =
+        || Some(Finding::with_figures("source-loss", of_source(cursor)?).remedy(rejoin));
     at_remote(&cursor.progress()).or_else(at_source)
 }
 
@@ -96,6 +98,7 @@ impl LogsSource {
             to: StartAt::Position(TopicLog::position(first)),
             entries: TopicLog::next_index(&cursor).saturating_sub(first),
             deleted: lost.before(start),
+            hole: lost.describe_deleted(),
         }))
     }
 }

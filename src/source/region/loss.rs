@@ -1,6 +1,7 @@
 //! Describes entries that a remote has lost, and those of them that the source has since deleted.
 
 use georepl_cursor::{ManagedCursor, ManagedLedger, Position, Progress};
+use georepl_replicator::__private::has_conflict;
 use georepl_replicator::failback;
 use georepl_replicator::filter::Scope;
 
@@ -18,11 +19,21 @@ pub(crate) async fn unresolved(
 ) -> Option<Finding> {
     let progress = cursor.progress();
     let Some(loss) = remote_loss(&progress) else {
-        return Some(Finding::with_figures("source-loss", conflict(cursor, remote).await?));
+        return conflict(cursor, remote).await;
     };
     let can_resend =
         failback::last_kept(&progress).is_ok() && refill(region, cursor, remote).await.is_none();
     Some(loss.remedy(can_resend.then_some(Remedy::Resend)))
+}
+
+/// The [`unresolved`] loss with its [`notes`], for the reports that read no storage.
+pub(crate) async fn summary(
+    region: &Region,
+    cursor: &ManagedCursor,
+    remote: &str,
+) -> Option<Finding> {
+    let loss = unresolved(region, cursor, remote).await?;
+    Some(notes(region, cursor, remote).await.into_iter().fold(loss, Finding::and))
 }
 
 /// [`needs_refill`] for a stored loss. `resend` reports a failure of this check.
@@ -51,11 +62,16 @@ pub(crate) async fn needs_refill(
 }
 
 /// The [`unresolved`] loss of the source.
-pub(super) async fn conflict(cursor: &ManagedCursor, remote: &str) -> Option<String> {
-    let progress = cursor.progress();
+pub(super) async fn conflict(cursor: &ManagedCursor, remote: &str) -> Option<Finding> {
+    let (progress, finding) =
+        (cursor.progress(), |detail| Finding::with_figures("source-loss", detail));
+    if has_conflict(&progress) {
+        return Some(finding("the source lost data".to_owned()).remedy(Remedy::Rejoin));
+    }
+    // A blocked failback has only its stop record, and so has a conflict that a release before 0.1.5 has found.
     let stop = stops::last(&cursor.ledger().properties().await, remote)?;
     let is_conflict = matches!(&*stop.reason?, "remote-ahead" | "cursor-behind" | "stopped");
-    (is_conflict && progress.newest_incarnation > progress.incarnation).then_some(stop.why)
+    (is_conflict && progress.newest_incarnation > progress.incarnation).then(|| finding(stop.why))
 }
 
 /// The lost entries that no seek can resend, and their number. That is an estimate, because a topic

@@ -197,7 +197,11 @@ impl TopicSource for RegionSource {
         let restores = Restores { state, cursor, local: self.name(), remote };
         problems.extend(restores.gap().map(|gap| gap.finding.detail));
         // The copies of entries that the source has lost would pass for those of trimmed ones.
-        problems.extend(loss::conflict(cursor, remote).await);
+        let conflict = loss::conflict(cursor, remote).await;
+        problems.extend(conflict.map(|found| match found.remedies.is_empty() {
+            true => found.detail,
+            false => format!("{}; see georepl rejoin --dry-run", found.detail),
+        }));
         problems.extend(
             loss::unrecoverable(cursor.ledger(), &cursor.progress()).await.map(|(text, _)| text),
         );

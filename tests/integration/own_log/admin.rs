@@ -262,6 +262,27 @@ async fn replaced_log_does_not_stay_healthy() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn rejoin_sends_what_a_restored_log_has_got_since() {
+    let (west, east) = replicated(10, Options::new()).await;
+    let backup = Some(west.cluster.content(TOPIC));
+    west.publish(10..20);
+    west.drain().await;
+    west.cluster.replace(TOPIC, backup);
+    west.publish(100..115);
+    west.wait_for("remote-ahead").await;
+    let (admin, reader) = (west.admin(), east.manager.log_remote().unwrap());
+    assert!(admin.why(&[]).await.unwrap()[0].why.contains("rejoin"));
+    let report = admin.rejoin(&east.as_remote(), &*reader, &[], Mode::Force).await.unwrap();
+    let found = &report.changed[0];
+    assert_eq!(
+        (found.continues_after, found.only_at_remote, found.lost),
+        (Some(position(9)), 10, 0)
+    );
+    west.drain().await;
+    assert_eq!(east.copies(), [numbers(0..20), numbers(100..115)].concat());
+}
+
+#[tokio::test(start_paused = true)]
 async fn manager_continues_the_cursor_of_a_single_replicator() {
     let (west, east) = (Broker::new("west"), Broker::new("east"));
     west.publish(0..10);

@@ -188,6 +188,14 @@ impl RemoteProducer for PeerRemote {
         Ok(watermarks::list(&self.reachable_hosts(cluster).await?, topics).await?)
     }
 
+    async fn list_topics(
+        &self,
+        cluster: &Arc<str>,
+        except: &[Arc<str>],
+    ) -> Result<Option<Vec<Arc<str>>>, OpenError> {
+        Ok(watermarks::list_topics(&self.reachable_hosts(cluster).await?, except).await?)
+    }
+
     async fn connection_id(&self, cluster: &Arc<str>) -> Result<Option<u64>, OpenError> {
         Ok(self
             .reachable_hosts(cluster)

@@ -1,16 +1,15 @@
-//! Requests the watermarks of many topics, in pages.
+//! Requests the watermarks of many topics, and the names of the topics that have one, in pages.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::future::try_join_all;
 
 use super::connection::Connection;
+use crate::endpoint::printable;
 use crate::peer::error::PeerError;
-use crate::peer::wire::{Message, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX, Topics};
+use crate::peer::wire::{Message, RESPONSE_BYTES_MAX, Topics};
 use crate::producer::Watermarks;
-
-/// The tag and the length of a protobuf field in a request.
-const FIELD_BYTES: usize = 3;
 
 /// Only a topic's owner reports it, so each host gets the topics that the earlier ones have refused.
 /// `None` if a host does not know the request.
@@ -24,7 +23,7 @@ pub(super) async fn list(
     let mut results: Watermarks = vec![Err("no host was asked".into()); topics.len()];
     for host in hosts {
         let open = Vec::from_iter((0..topics.len()).filter(|index| results[*index].is_err()));
-        let pages = pages(open.iter().map(|index| &*topics[*index]));
+        let pages = Topics::pages(open.iter().map(|index| &*topics[*index]));
         let listed = try_join_all(pages.into_iter().map(|page| request(host, page))).await;
         let listed = listed.map_err(|error| host.explain(error).at(&host.address))?;
         for (index, result) in open.into_iter().zip(listed.into_iter().flatten()) {
@@ -34,21 +33,36 @@ pub(super) async fn list(
     Ok(Some(results))
 }
 
-fn pages<'a>(topics: impl Iterator<Item = &'a str>) -> Vec<Topics> {
-    let (mut pages, mut bytes) = (Vec::<Topics>::new(), 0);
-    for topic in topics {
-        bytes += FIELD_BYTES + topic.len();
-        match pages.last_mut() {
-            Some(page) if FIELD_BYTES + bytes <= REQUEST_BYTES_MAX as usize => {
-                page.names.push(topic.into());
-            }
-            _ => {
-                bytes = FIELD_BYTES + topic.len();
-                pages.push(Topics { names: vec![topic.into()] });
-            }
+/// The topics of all hosts that have entries of this client. `None` if a host does not know the request.
+pub(super) async fn list_topics(
+    hosts: &[Arc<Connection>],
+    except: &[Arc<str>],
+) -> Result<Option<Vec<Arc<str>>>, PeerError> {
+    if !hosts.iter().all(|host| host.lists_topics) {
+        return Ok(None);
+    }
+    let mut topics = BTreeSet::new();
+    for host in hosts {
+        let listed = request_topics(host, except).await;
+        topics.extend(listed.map_err(|error| host.explain(error).at(&host.address))?);
+    }
+    Ok(Some(topics.into_iter().map(Arc::from).collect()))
+}
+
+async fn request_topics(host: &Connection, except: &[Arc<str>]) -> Result<Vec<String>, PeerError> {
+    let (mut reader, mut writer) = host.request(&Message::ListTopics(())).await?;
+    for page in Topics::pages(except.iter().map(|name| &**name)) {
+        writer.message(&Message::Names(page)).await?;
+    }
+    writer.message(&Message::End(())).await?;
+    let mut topics = Vec::new();
+    loop {
+        match reader.message(RESPONSE_BYTES_MAX).await? {
+            Message::Names(page) => topics.extend(page.names.iter().map(|name| printable(name))),
+            Message::End(()) => return Ok(topics),
+            other => return Err(other.into_error()),
         }
     }
-    pages
 }
 
 async fn request(host: &Connection, page: Topics) -> Result<Watermarks, PeerError> {

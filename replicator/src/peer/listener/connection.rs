@@ -165,6 +165,7 @@ impl Connection {
             lists_watermarks,
             stores_messages,
             unpacks_entries: true,
+            lists_topics: lists_watermarks,
         };
         self.writer.0.send_data(wire::encode_message(&Message::Welcome(welcome)), false)?;
         Ok(peer)

@@ -1,6 +1,7 @@
-//! One stream of a listener's connection: a replication session, or a request for digests or
-//! watermarks.
+//! One stream of a listener's connection: a replication session, or a request for digests,
+//! watermarks or topics.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use crate::peer::buffer::InFlight;
 use crate::peer::error::PeerError;
 use crate::peer::stream::{Reader, Writer};
 use crate::peer::wire::{
-    Expected, HEADER_BYTES, Message, Opened, REQUEST_BYTES_MAX, Receipts, TopicWatermark,
+    Expected, HEADER_BYTES, Message, Opened, REQUEST_BYTES_MAX, Receipts, TopicWatermark, Topics,
 };
 use crate::producer::{
     EventSink, OpenedSession, Opening, RemoteSession, SessionEvent, SessionEvents,
@@ -36,8 +37,12 @@ async fn dispatch(
 ) -> Result<Message, PeerError> {
     let request = reader.message(REQUEST_BYTES_MAX).await?;
     // A listener at its limit of topics must still report them.
-    if let Message::ListWatermarks(topics) = request {
-        return list_watermarks(peer, topics.names, writer).await;
+    match request {
+        Message::ListWatermarks(topics) => {
+            return list_watermarks(peer, topics.names, writer).await;
+        }
+        Message::ListTopics(()) => return list_topics(peer, reader, writer).await,
+        _ => {}
     }
     let _permit = peer.admit_session().inspect_err(|error| peer.listener.note(error))?;
     match request {
@@ -211,6 +216,44 @@ async fn list_watermarks(
             false => Err(not_allowed(peer, topic)),
         };
         writer.message(&Message::Watermark(TopicWatermark::new(result))).await?;
+    }
+    Ok(Message::End(()))
+}
+
+/// Names only the topics that this peer may write and has written, so it learns nothing of the others.
+async fn list_topics(
+    peer: &Peer,
+    mut reader: Reader,
+    writer: &mut Writer,
+) -> Result<Message, PeerError> {
+    let _turn = peer.watermark_turn.lock().await;
+    let (destination, cluster) = (&peer.listener.destination, &peer.cluster);
+    let mut topics = match destination.list_topics(cluster, &[]).await {
+        Ok(Some(topics)) => BTreeSet::from_iter(topics),
+        Ok(None) => return Err(PeerError::Refused("the listener cannot list its topics".into())),
+        Err(error) => return Ok(error.into()),
+    };
+    loop {
+        match reader.message(REQUEST_BYTES_MAX).await? {
+            Message::Names(known) => known.names.iter().for_each(|name| _ = topics.remove(&**name)),
+            Message::End(()) => break,
+            other => return Err(other.into_error()),
+        }
+    }
+    let policy = peer.listener.policy();
+    let topics =
+        Vec::from_iter(topics.into_iter().filter(|topic| policy.allows_topic(cluster, topic)));
+    let listed = match destination.list_watermarks(cluster, &topics).await {
+        Ok(listed) => listed.unwrap_or_default(),
+        Err(error) => return Ok(error.into()),
+    };
+    // A topic that another daemon owns has an error here, and that daemon lists it.
+    let written = topics
+        .iter()
+        .zip(listed)
+        .filter_map(|(topic, received)| received.ok()?.watermark.map(|_| &**topic));
+    for page in Topics::pages(written) {
+        writer.message(&Message::Names(page)).await?;
     }
     Ok(Message::End(()))
 }

@@ -56,6 +56,7 @@ pub fn samples() -> Vec<Bytes> {
             lists_watermarks: false,
             stores_messages: false,
             unpacks_entries: false,
+            lists_topics: false,
         }),
         Message::Heartbeat(true),
         Message::Refused("refused".into()),

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use georepl_cursor::{Position, Published};
 use prost::Message as _;
 
-use super::position;
+use super::{REQUEST_BYTES_MAX, position};
 use crate::endpoint::printable;
 use crate::failback::Properties;
 use crate::failback::received::Received;
@@ -16,7 +16,7 @@ use crate::session::{
 
 #[derive(prost::Message)]
 struct Envelope {
-    #[prost(oneof = "Message", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15")]
+    #[prost(oneof = "Message", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17")]
     message: Option<Message>,
 }
 
@@ -51,7 +51,7 @@ pub(in crate::peer) enum Message {
     ListCopies(String),
     #[prost(bytes = "bytes", tag = "12")]
     Copies(Bytes),
-    /// Follows the last [`Message::Copies`] or [`Message::Watermark`].
+    /// Follows the last [`Message::Copies`], [`Message::Watermark`] or [`Message::Names`].
     #[prost(message, tag = "13")]
     End(()),
     /// Asks what these topics have of the client's entries.
@@ -60,6 +60,11 @@ pub(in crate::peer) enum Message {
     /// One follows for each topic, in their order.
     #[prost(message, tag = "15")]
     Watermark(TopicWatermark),
+    /// Asks which topics have entries of the client. The client then sends the names that it knows.
+    #[prost(message, tag = "16")]
+    ListTopics(()),
+    #[prost(message, tag = "17")]
+    Names(Topics),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -107,6 +112,9 @@ pub(in crate::peer) struct Welcome {
     /// Whether the listener knows packed frames.
     #[prost(bool, tag = "7")]
     pub(in crate::peer) unpacks_entries: bool,
+    /// Whether the listener knows [`Message::ListTopics`].
+    #[prost(bool, tag = "8")]
+    pub(in crate::peer) lists_topics: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -294,6 +302,29 @@ impl Opened {
 
     pub(in crate::peer) fn watermark(&self) -> Option<Watermark> {
         self.watermark.map(Mark::watermark)
+    }
+}
+
+impl Topics {
+    /// Divides the names so that each page fits a request.
+    pub(in crate::peer) fn pages<'a>(topics: impl Iterator<Item = &'a str>) -> Vec<Self> {
+        /// The tag and the length of a protobuf field.
+        const FIELD_BYTES: usize = 3;
+        let (mut pages, mut bytes) = (Vec::<Self>::new(), 0);
+        for topic in topics {
+            bytes += FIELD_BYTES + topic.len();
+            match pages.last_mut() {
+                // A tag above 15 takes a second byte.
+                Some(page) if FIELD_BYTES + 1 + bytes <= REQUEST_BYTES_MAX as usize => {
+                    page.names.push(topic.into());
+                }
+                _ => {
+                    bytes = FIELD_BYTES + topic.len();
+                    pages.push(Self { names: vec![topic.into()] });
+                }
+            }
+        }
+        pages
     }
 }
 

@@ -1,0 +1,346 @@
+//! Continues the replications of a source that was restored from a backup.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt, stream};
+use georepl_cursor::{Position, StartAt};
+use georepl_replicator::__private::{
+    Continuation, ContinuationSearch, Received, Standing, has_conflict,
+};
+use georepl_replicator::Source;
+use georepl_replicator::verify::{CopyReader, VerifyError};
+use serde::{Deserialize, Serialize};
+
+use super::asking::{Answers, describe_standing};
+use super::{Admin, text};
+use crate::error::{Error, ErrorKind};
+use crate::finding::counted;
+use crate::manager::watermarks::{Checked, remote_only};
+use crate::manager::{Cause, Remote};
+use crate::source::region::lookup;
+use crate::source::{Link, Mode, Move};
+
+/// Each search holds a window of entries in memory.
+const CONCURRENT_SEARCHES: usize = 4;
+
+/// The effect of [`Admin::rejoin`], actual or predicted.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Rejoin {
+    /// The remote's name.
+    pub remote: String,
+    /// False for a dry run.
+    pub done: bool,
+    /// The topics that were blocked, and now continue.
+    pub changed: Vec<RejoinedTopic>,
+    /// The topics that agree with the remote, and need no change.
+    pub unchanged: Vec<String>,
+    /// The remote's topics that the source no longer has. `None` if the remote cannot list its topics.
+    pub only_at_remote: Option<Vec<String>>,
+    /// The topics that could not be continued or inspected, with the cause.
+    pub failed: BTreeMap<String, String>,
+    /// The topics outside the selection that also need an operator, with the cause.
+    pub unselected: BTreeMap<String, String>,
+}
+
+/// Where one topic of a restored source continues.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct RejoinedTopic {
+    /// The topic's full name.
+    pub topic: String,
+    /// The last entry that is not sent. `None` if the replication continues with the first entry.
+    #[serde(serialize_with = "text::serialize_option")]
+    #[serde(deserialize_with = "text::deserialize_option")]
+    pub continues_after: Option<Position>,
+    /// The entries that the source has lost, and of which the remote keeps its copies.
+    pub only_at_remote: u64,
+    /// The source's entries that the remote lacks and will not get. They were skipped, expired or quarantined
+    /// after the backup.
+    pub lost: u64,
+    /// The first of those entries.
+    #[serde(serialize_with = "text::serialize_option")]
+    #[serde(deserialize_with = "text::deserialize_option")]
+    pub first_lost: Option<Position>,
+    /// An upper bound on the entries that the remote gets twice, because it has trimmed the copies that would show
+    /// whether it has them, or because they are forwarded again.
+    pub may_repeat: u64,
+}
+
+impl Admin {
+    /// Continues the replications to `remote` after this source was restored from a backup. It covers these topics,
+    /// or all if none is given.
+    ///
+    /// It compares each topic of which the remote knows a later state with its copy, and seeks past the last entry
+    /// that the remote has. Entries that were published since the restore are sent. A region's topics that only the
+    /// remote has continue when they are created again. `reader` reads the same cluster as `remote`, without a mapping.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Unconfirmed`] if any topic needs a seek, [`ErrorKind::Unreachable`] if the remote does not
+    /// respond, and [`ErrorKind::InvalidInput`] if either side is a Pulsar cluster.
+    pub fn rejoin<'a>(
+        &'a self,
+        remote: &'a Remote,
+        reader: &'a dyn CopyReader,
+        topics: &'a [String],
+        mode: Mode,
+    ) -> BoxFuture<'a, Result<Rejoin, Error>> {
+        let admin = self.clone().with_remote(remote.clone());
+        async move { admin.rejoin_all(remote, reader, topics, mode).await }.boxed()
+    }
+
+    async fn rejoin_all(
+        &self,
+        remote: &Remote,
+        reader: &dyn CopyReader,
+        topics: &[String],
+        mode: Mode,
+    ) -> Result<Rejoin, Error> {
+        if self.source().is_pulsar() || !remote.keeps_watermark() {
+            return Err(Error::invalid(
+                "rejoin needs a region or a broker's own logs on both sides; with Pulsar, find the first entry \
+                 that the remote lacks with georepl verify, and continue there with georepl seek",
+            ));
+        }
+        let name = remote.name();
+        let mut report = Rejoin { remote: name.to_owned(), ..Rejoin::default() };
+        let mut answers = self.ask(name, &self.all_topics().await?).await;
+        if let Some(Err(error)) = answers.values().find(|answer| is_unreachable(answer)) {
+            return Err(error.clone());
+        }
+        let only_at_remote = self.find_topics_without_cursor(remote, &mut answers).await?;
+        report.only_at_remote = only_at_remote
+            .as_ref()
+            .map(|found| found.iter().map(|(topic, _)| topic.to_string()).collect());
+        let conflicts = self.sort_topics(&mut report, topics, &answers).await?;
+
+        if mode == Mode::Guarded && !conflicts.is_empty() {
+            self.rejoin_each(&mut report, &conflicts, reader, Mode::DryRun).await;
+            if !report.changed.is_empty() {
+                mode.guard(describe_cost(&report))?;
+            }
+            return Ok(report);
+        }
+        if mode.applies() {
+            if let Some(region) = self.source().region() {
+                let used = only_at_remote.iter().flatten().map(|(_, received)| received);
+                let used = used.chain(conflicts.iter().map(|(_, checked)| &checked.received));
+                remote_only::skip_used_ledger_ids(region, used.collect()).await?;
+            }
+            let others =
+                Vec::from_iter(report.failed.keys().chain(report.unselected.keys()).cloned());
+            self.record_or_warn(name, &[&others[..], &report.unchanged].concat(), &answers).await?;
+        }
+        self.rejoin_each(&mut report, &conflicts, reader, mode).await;
+        Ok(Rejoin { done: mode.applies(), ..report })
+    }
+
+    /// A topic may have got its cursor after the backup. This adds the answers for those topics, and returns the
+    /// remote's topics that the source lacks.
+    async fn find_topics_without_cursor(
+        &self,
+        remote: &Remote,
+        answers: &mut Answers,
+    ) -> Result<Option<Vec<(Arc<str>, Received)>>, Error> {
+        let known = Vec::from_iter(answers.iter().filter_map(|(topic, answer)| match answer {
+            Ok(checked) => checked.as_ref().map(|checked| checked.remote_topic.clone()),
+            Err(_) => Some(remote.topic_name(topic).into()),
+        }));
+        let Some(found) = remote_only::list(self.source().name(), remote, &known).await? else {
+            return Ok(None);
+        };
+        let mut only_at_remote = Vec::new();
+        for (name, received) in found {
+            let topic = remote.names.revert(&name);
+            match answers.get_mut(&topic) {
+                Some(answer @ Ok(None)) => {
+                    let link = (&*topic, remote.name());
+                    *answer = Checked::without_cursor(self.source(), link, name, received).await;
+                }
+                _ => only_at_remote.push((name, received)),
+            }
+        }
+        Ok(Some(only_at_remote))
+    }
+
+    /// Returns the selected topics that have a conflict, and puts the others into the report.
+    async fn sort_topics<'a>(
+        &self,
+        report: &mut Rejoin,
+        named: &[String],
+        answers: &'a Answers,
+    ) -> Result<Vec<(&'a str, &'a Checked)>, Error> {
+        let selected = match named {
+            [] => self.topics().await?,
+            named => self.partitions_of(named).await?,
+        };
+        let (remote, mut conflicts) = (&*report.remote, Vec::new());
+        for topic in &selected {
+            let cause = match answers.get_key_value(topic) {
+                Some((topic, Ok(Some(checked)))) => match checked.comparison.standing {
+                    Standing::Ahead => {
+                        conflicts.push((&**topic, checked));
+                        continue;
+                    }
+                    standing => describe_standing(standing, remote),
+                },
+                Some((_, Err(error))) => Some(error.to_string()),
+                _ if named.is_empty() => continue,
+                _ => Some(crate::source::never_replicated(topic, remote).to_string()),
+            };
+            match cause {
+                Some(cause) => drop(report.failed.insert(topic.clone(), cause)),
+                None => report.unchanged.push(topic.clone()),
+            }
+        }
+        report.unselected = super::asking::describe_others(answers, &selected, remote);
+        Ok(conflicts)
+    }
+
+    async fn rejoin_each(
+        &self,
+        report: &mut Rejoin,
+        conflicts: &[(&str, &Checked)],
+        reader: &dyn CopyReader,
+        mode: Mode,
+    ) {
+        let remote = report.remote.clone();
+        let rejoin = |index: usize| {
+            let (topic, checked) = conflicts[index];
+            let link = (topic, &*remote);
+            match mode.applies() {
+                true => self.rejoin_topic(link, reader).boxed(),
+                false => self
+                    .find_continuation(topic, checked, reader)
+                    .map(|found| found.map(Some))
+                    .boxed(),
+            }
+        };
+        let results = stream::iter(0..conflicts.len()).map(rejoin).buffered(CONCURRENT_SEARCHES);
+        let mut results = results.enumerate();
+        while let Some((index, result)) = results.next().await {
+            let topic = conflicts[index].0.to_owned();
+            match result {
+                Ok(Some(found)) => report.changed.push(RejoinedTopic::new(topic, &found)),
+                Ok(None) => report.unchanged.push(topic),
+                Err(error) => drop(report.failed.insert(topic, error.to_string())),
+            }
+            self.on_progress.iter().for_each(|report| report(index + 1, conflicts.len()));
+        }
+    }
+
+    /// Seeks one topic, from a new answer. `None` if another command has resolved its conflict.
+    async fn rejoin_topic(
+        &self,
+        link @ (topic, remote): Link<'_>,
+        reader: &dyn CopyReader,
+    ) -> Result<Option<Continuation>, Error> {
+        self.create_missing_cursor(link).await?;
+        let answer = self.ask_and_record(link).await?.transpose()?.flatten();
+        let Some(checked) = answer.filter(|checked| checked.comparison.standing == Standing::Ahead)
+        else {
+            return Ok(None);
+        };
+        let found = self.find_continuation(topic, &checked, reader).await?;
+        // A replicator that has started before the record does not know the remote's incarnation.
+        if let Some(replication) = self.manager.replication(topic, remote) {
+            replication.reloaded().await;
+        }
+        let access = self.manager.slots().access(topic, remote).await?;
+        let cursor = self.cursor_for(topic, remote, Mode::Force).await?;
+        if !has_conflict(&cursor.progress()) {
+            return Ok(None);
+        }
+        cursor.store(&|progress| found.store_in(progress)).await?;
+        let next =
+            |last: Position| StartAt::Position(Position::new(last.ledger, last.entry.next()));
+        let seek = Move::Seek(found.after.map_or(StartAt::Earliest, next));
+        access.announce_change();
+        self.source().move_cursor(link, seek, Mode::Force, access.replicator()).await?;
+        let Continuation { only_at_remote, lost, may_repeat, .. } = found;
+        tracing::warn!(
+            topic,
+            remote,
+            only_at_remote,
+            lost,
+            may_repeat,
+            "an operator continued the replication after a restore of the source"
+        );
+        self.manager.report_dropped(link, Cause::Skip, lost).await;
+        Ok(Some(found))
+    }
+
+    async fn create_missing_cursor(&self, (topic, remote): Link<'_>) -> Result<(), Error> {
+        if self.source().region().is_none() {
+            return Ok(());
+        }
+        let _access = self.manager.slots().access(topic, remote).await?;
+        let ledger = self.topic_for(topic, Mode::Force).await?;
+        if !lookup::has_cursor(&ledger, remote) {
+            lookup::open_cursor(&ledger, remote, StartAt::Earliest).await?.close().await?;
+        }
+        Ok(())
+    }
+
+    async fn find_continuation(
+        &self,
+        topic: &str,
+        Checked { cursor, remote_topic, received, .. }: &Checked,
+        reader: &dyn CopyReader,
+    ) -> Result<Continuation, Error> {
+        let originals = || {
+            let scan = self.source().originals(topic);
+            scan.map(|scan| scan.map(|(entries, _)| entries).map_err(VerifyError::failed)).boxed()
+        };
+        let source = Source { cluster: cursor.local.clone(), topic: remote_topic.clone() };
+        let is_region = self.source().region().is_some();
+        let search = ContinuationSearch {
+            cursor,
+            is_region,
+            originals: &originals,
+            received,
+            reader,
+            source,
+        };
+        let found = search.run().await?;
+        if let Some(region) = self.source().region().filter(|_| !found.has_copy)
+            && let instance = region.instance().await.map_err(Error::other)?
+            && received.is_of_other_region(region.name(), instance)
+        {
+            return Err(Error::other(format!(
+                "another region named {} has written to {}, so this one is not its backup; if this one replaces \
+                 it, see \"Refill a lost region\" in docs/operations/failback.md, or send all entries with \
+                 georepl seek --to earliest",
+                cursor.local, cursor.remote
+            )));
+        }
+        Ok(found)
+    }
+}
+
+impl RejoinedTopic {
+    fn new(topic: String, found: &Continuation) -> Self {
+        let Continuation { after, only_at_remote, lost, first_lost, may_repeat, .. } = *found;
+        Self { topic, continues_after: after, only_at_remote, lost, first_lost, may_repeat }
+    }
+}
+
+fn is_unreachable<T>(answer: &Result<T, Error>) -> bool {
+    answer.as_ref().is_err_and(|error| error.kind() == ErrorKind::Unreachable)
+}
+
+fn describe_cost(Rejoin { remote, changed, .. }: &Rejoin) -> String {
+    let sum =
+        |count: fn(&RejoinedTopic) -> u64| counted(changed.iter().map(count).sum::<u64>(), "entry");
+    format!(
+        "{} would continue without {} that only {remote} has; {remote} would never get {}, and may get {} twice",
+        counted(changed.len(), "topic"),
+        sum(|topic| topic.only_at_remote),
+        sum(|topic| topic.lost),
+        sum(|topic| topic.may_repeat),
+    )
+}
