@@ -186,3 +186,103 @@ fn why_advises_a_refill_where_resend_would_refuse() {
     regions.run("topic delete --region spare orders --yes", 0);
     assert!(regions.run("resend --region west --remote spare --yes", 1).contains("refill it"));
 }
+
+#[test]
+fn resend_names_the_topic_that_keeps_a_hole_and_those_that_it_leaves_out() {
+    let regions = Regions::new();
+    regions.send("payments", "east");
+    regions.copy("east", "east.backup");
+    ["orders", "payments"].iter().for_each(|topic| regions.send(topic, "east"));
+    regions.run("topic retention --region west payments --time 0s --yes", 0);
+    regions.run("topic trim --region west payments", 0);
+    regions.copy("east.backup", "east");
+
+    let said = regions.run("resend --region west --remote east orders --yes", 0);
+    assert!(said.contains("payments: not selected: east has lost entries"), "{said}");
+    assert!(regions.run("why --region west payments", 1).contains("georepl resend"));
+    let said = regions.run("resend --region west --remote east --yes", 0);
+    assert!(said.contains("payments: keeps a hole") && !said.contains("orders"), "{said}");
+}
+
+#[test]
+fn seek_does_not_count_the_remotes_own_messages() {
+    let regions = Regions::new();
+    regions.run("replicate --from east --to west --all", 0);
+    regions.send("orders", "east");
+    let seek = "seek --region east orders --remote west --to latest";
+    assert!(regions.run(&format!("{seek} --dry-run"), 0).contains(": 0 entries would be skipped"));
+    regions.run("publish --region east orders --input lines", 0);
+    assert!(regions.run(&format!("{seek} --dry-run"), 0).contains(": 5 entries would be skipped"));
+    regions.run(seek, 4);
+
+    regions.run("replicate --from east --to north --all --forward", 0);
+    regions.send("orders", "east");
+    let forwarded =
+        regions.run("seek --region east orders --remote north --to latest --dry-run", 0);
+    assert!(forwarded.contains(": 5 entries would be skipped"), "{forwarded}");
+}
+
+#[test]
+fn rejoin_is_guarded_and_names_the_topic_that_keeps_a_hole() {
+    let regions = Regions::new();
+    regions.run("publish --region west orders --input lines", 0);
+    regions.copy("west", "west.backup");
+    regions.run("skip --region west orders --remote east 2 --yes", 0);
+    ["orders", "payments"].iter().for_each(|topic| regions.send(topic, "east"));
+    regions.copy("west.backup", "west");
+    assert!(regions.run("verify --from west --to east", 1).contains("georepl rejoin"));
+
+    regions.run("rejoin --region west --remote east", 4);
+    let said = regions.run("rejoin --region west --remote east --yes", 0);
+    for part in
+        ["has lost 5 entries", "orders: keeps a hole of 2 entries", "payments: only east has"]
+    {
+        assert!(said.contains(part), "{part}: {said}");
+    }
+    ["payments", "orders"].iter().for_each(|topic| regions.send(topic, "east"));
+    assert_eq!(regions.orders("east"), 18);
+    assert!(
+        regions.run("rejoin --region west --remote east", 0).contains("no change is needed for 2")
+    );
+}
+
+#[test]
+fn rejoin_refuses_a_region_that_only_has_the_name_of_the_source() {
+    let regions = Regions::new();
+    regions.run("publish --region other/west orders --input lines", 0);
+    let said = regions.run("rejoin --region other/west --remote east --to east --yes", 1);
+    assert!(said.contains("another region named west"), "{said}");
+    regions.send("orders", "east");
+    assert_eq!(regions.orders("east"), 10);
+}
+
+#[test]
+fn remote_that_is_restored_after_a_seek_of_its_restored_source_gets_the_skipped_backlog() {
+    let regions = Regions::new();
+    regions.copy("east", "east.backup");
+    regions.run("publish --region west orders --input lines", 0);
+    regions.copy("west", "west.backup");
+    regions.send("orders", "east");
+    regions.copy("west.backup", "west");
+    regions.run("replicate --from west --to east --all", 1);
+    regions.run("seek --region west orders --remote east --to latest --yes", 0);
+
+    regions.copy("east.backup", "east");
+    regions.run("resend --region west --remote east --yes", 0);
+    regions.run("replicate --from west --to east --all", 0);
+    assert_eq!(regions.orders("east"), 10);
+}
+
+#[test]
+fn topics_that_are_newer_than_the_sources_backup_continue_in_any_order() {
+    let regions = Regions::new();
+    regions.copy("west", "west.backup");
+    let topics = ["first", "second", "third"];
+    topics.iter().for_each(|topic| regions.send(topic, "east"));
+    regions.copy("west.backup", "west");
+    regions.run("replicate --from west --to east --all", 0);
+    for topic in topics.iter().rev() {
+        regions.send(topic, "east");
+        assert_eq!(regions.run(&format!("consume --region east {topic}"), 0).lines().count(), 10);
+    }
+}

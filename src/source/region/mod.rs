@@ -131,12 +131,12 @@ impl TopicSource for RegionSource {
         if mode == Mode::Guarded && self.0.open_handle(topic).await.is_none() {
             let view = lookup::topic_for(&self.0, topic, Mode::DryRun).await?;
             super::moves::guard(
-                &moves::run(&view, remote, (how, Mode::DryRun), replicator).await?,
+                &moves::run(&self.0, &view, remote, (how, Mode::DryRun), replicator).await?,
                 mode,
             )?;
         }
-        moves::run(&lookup::topic_for(&self.0, topic, mode).await?, remote, (how, mode), replicator)
-            .await
+        let ledger = lookup::topic_for(&self.0, topic, mode).await?;
+        moves::run(&self.0, &ledger, remote, (how, mode), replicator).await
     }
 
     async fn record_release(

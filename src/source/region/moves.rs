@@ -1,16 +1,18 @@
 //! Moves the replication cursor of a region's topic.
 
 use georepl_cursor::{ManagedCursor, ManagedLedger, Offset, Progress, StartAt};
-use georepl_replicator::__private::{is_resend_announced, note_seek};
-use georepl_replicator::{Change, Replicator};
+use georepl_replicator::__private::{count_filtered, is_resend_announced, note_seek};
+use georepl_replicator::{Change, KEEPER, Replicator};
 
 use super::search::{position_at, resolve_position};
 use super::{lookup, loss, stops};
 use crate::error::Error;
+use crate::region::Region;
 use crate::source::mode::Mode;
 use crate::source::moves::{CursorMove, Move, guard};
 
 pub(super) async fn run(
+    region: &Region,
     ledger: &ManagedLedger,
     remote: &str,
     (how, mode): (Move, Mode),
@@ -32,7 +34,11 @@ pub(super) async fn run(
     }
     let cursor = lookup::cursor_for(ledger, remote, mode).await?;
     let (in_flight, end) = (replicator.map_or(0, |it| it.accounting().open), ledger.end());
-    let report = plan(&cursor, how, in_flight).await?;
+    let mut report = plan(&cursor, how, in_flight).await?;
+    let filtered = filtered_among(region, &cursor, remote, report.skipped).await;
+    // A skip and a clear are requests for a number of entries, whichever those are.
+    let uncounted = if matches!(how, Move::Seek(_)) { filtered } else { 0 };
+    report.skipped -= uncounted;
     guard(&report, mode)?;
     if !mode.applies() {
         return Ok(report);
@@ -55,8 +61,26 @@ pub(super) async fn run(
         None => move_offline(&cursor, remote, how).await?,
     };
     let skipped = report.skipped.max(skipped);
-    let dropped = report.dropped + skipped.saturating_sub(resent);
+    let dropped = report.dropped + (skipped + uncounted).saturating_sub(resent.max(filtered));
     Ok(CursorMove { skipped, dropped, backlog: cursor.backlog(), ..report })
+}
+
+/// How many of the next `entries` of the backlog the replication would not send, such as the remote's own.
+async fn filtered_among(
+    region: &Region,
+    cursor: &ManagedCursor,
+    remote: &str,
+    entries: u64,
+) -> u64 {
+    let (topic, next) = (cursor.ledger(), cursor.mark_delete_offset());
+    // A topic that has never received an entry needs no scan.
+    if entries == 0 || !topic.cursors().iter().any(|name| name == KEEPER) {
+        return 0;
+    }
+    match lookup::cursor_state(region, cursor, remote).await {
+        Ok(state) => Box::pin(count_filtered(topic, next..next.plus(entries), &state)).await,
+        Err(_) => 0,
+    }
 }
 
 /// Call it before a new incarnation sends from `to`, so that a resend can repeat that.
@@ -162,7 +186,6 @@ mod tests {
     use georepl_replicator::EmbeddedTopics;
 
     use super::*;
-    use crate::region::Region;
 
     #[tokio::test]
     async fn seek_counts_the_entries_in_flight_after_its_position() {
