@@ -378,6 +378,7 @@ impl PulsarAttempt<'_> {
         let Job { options, replication, .. } = self.job;
         let Running { replicator, following } = running;
         let record = |reason: Option<georepl_replicator::Reason>| async move {
+            replication.set_loss(remote_loss(&cursor.progress()));
             match reason {
                 Some(reason) => record_stall(cursor, reason.name(), &reason.to_string()).await,
                 None => clear_stall(cursor).await,

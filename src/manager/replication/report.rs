@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use georepl_replicator::Reason as Stall;
 use georepl_replicator::metrics::ReplicationState;
 
 use super::{Last, Phase, Replication, State};
@@ -81,7 +80,7 @@ impl State {
         let activity = self.activity();
         let loss = self.last.loss.as_deref().cloned().filter(|_| match &activity {
             Some(Activity::Waiting { reason, .. }) => *reason == Reason::Paused,
-            Some(Activity::Running(it)) => matches!(it.why.reason, Stall::RemoteBehind { .. }),
+            Some(Activity::Running(it)) => it.state() == ReplicationState::Blocked,
             _ => false,
         });
         let Last { gap, pulsar, .. } = &self.last;

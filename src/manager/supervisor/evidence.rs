@@ -8,6 +8,7 @@ use std::time::Duration;
 use georepl_cursor::{ManagedCursor, Progress};
 use georepl_replicator::__private::has_conflict;
 use georepl_replicator::{EmbeddedTopic, Reason, Replicator, State, failback};
+use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use crate::manager::job::Job;
@@ -56,12 +57,16 @@ impl Known {
 }
 
 impl Evidence<'_> {
-    pub(super) async fn follow(&mut self, replicator: &Replicator) -> Infallible {
+    /// A replicator that blocks in a later handshake keeps its state, so the monitor reports each new `stall`.
+    pub(super) async fn follow(&mut self, replicator: &Replicator, stall: &Notify) -> Infallible {
         let mut state = replicator.watch();
         loop {
             state.mark_unchanged();
             let delay = if self.pass_on(replicator).await { Duration::MAX } else { POLL_INTERVAL };
-            let _ = timeout(delay, state.changed()).await;
+            tokio::select! {
+                _ = timeout(delay, state.changed()) => {}
+                () = stall.notified() => {}
+            }
         }
     }
 
@@ -78,7 +83,7 @@ impl Evidence<'_> {
         }
         .gap();
         let has_gap = gap.is_some();
-        replication.set_loss(loss::unresolved(self.region, &self.cursor, remote.name()).await);
+        replication.set_loss(loss::summary(self.region, &self.cursor, remote.name()).await);
         // A single run has done its part. In a mesh, the next one returns the messages.
         if !options.until_drained {
             replication.set_gap(gap);

@@ -138,7 +138,7 @@ impl<'a> LogAttempt<'a> {
         let Job { options, replication, .. } = self.job;
         // The cursor stores every cause that outlasts a replicator.
         let monitor = monitor::run(
-            |_| async {},
+            |_| async { replication.set_loss(unresolved(&cursor)) },
             (&replicator, replication),
             options.stop_when_blocked,
             false,

@@ -8,7 +8,7 @@ use georepl_replicator::__private::Fallback;
 use georepl_replicator::metrics::ReplicationState;
 use georepl_replicator::{EmbeddedTopic, Reason, Replicator, failback};
 use parking_lot::Mutex;
-use tokio::sync::{OwnedMutexGuard, watch};
+use tokio::sync::{Notify, OwnedMutexGuard, watch};
 use tokio::time::{sleep, timeout};
 
 use super::evidence::{Evidence, Known};
@@ -274,7 +274,7 @@ impl<'a> RegionAttempt<'a> {
         let cursor = self.open_cursor(topic).await?;
         cursor.close().await.map_err(Error::other)?;
         replication.set_quarantine(cursor.progress().kept.len());
-        replication.set_loss(loss::unresolved(self.region, &cursor, remote.name()).await);
+        replication.set_loss(loss::summary(self.region, &cursor, remote.name()).await);
         replication.started(Phase::Paused(topic.clone(), cursor.mark_delete_offset()));
         match options.until_drained {
             true => Err(Error::found(paused())),
@@ -327,7 +327,7 @@ impl<'a> RegionAttempt<'a> {
 
     /// Runs one replicator, closes its cursor, and records why it stopped.
     async fn replicate(&self, running: Running<'_>, mut evidence: Evidence<'_>) -> Next {
-        let log = evidence.topic.log_id();
+        let (log, stall) = (evidence.topic.log_id(), Notify::new());
         let first_contact = async {
             if running.cursor.progress().last_published.is_some() {
                 let _ = timeout(FIRST_CONTACT_TIMEOUT, stall::handshake(&running.replicator)).await;
@@ -337,9 +337,9 @@ impl<'a> RegionAttempt<'a> {
         };
         let mut outcome = tokio::select! {
             biased;
-            never = evidence.follow(&running.replicator) => match never {},
+            never = evidence.follow(&running.replicator, &stall) => match never {},
             never = first_contact => never,
-            outcome = self.outcome(&running, log) => outcome,
+            outcome = self.outcome(&running, log, &stall) => outcome,
         };
         let _ = timeout(STOP_TIMEOUT, evidence.pass_on(&running.replicator)).await;
         let Running { ref cursor, replicator, probe, knew_loss, .. } = running;
@@ -448,11 +448,12 @@ impl<'a> RegionAttempt<'a> {
         next
     }
 
-    async fn outcome(&self, running: &Running<'_>, log: u64) -> Outcome {
+    async fn outcome(&self, running: &Running<'_>, log: u64, stall: &Notify) -> Outcome {
         let Job { remote, options, replication, .. } = self.job;
         let Running { cursor, replicator, transfer, probe, .. } = running;
         let record = |reason: Option<Reason>| async move {
             stops::record_reason(cursor.ledger(), remote.name(), reason.as_ref()).await;
+            stall.notify_one();
         };
         let monitor = monitor::run(
             record,

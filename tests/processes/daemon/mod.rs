@@ -9,6 +9,7 @@ mod pod;
 mod reasons;
 mod reports;
 mod restart;
+mod restores;
 mod retention;
 mod tls;
 
