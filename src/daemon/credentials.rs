@@ -3,7 +3,7 @@
 //! Those keep the previous content of a file that has become unusable, so the daemon seems healthy until its next
 //! restart. Every reload therefore checks all of them, whichever file has changed.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use georepl::Error;
@@ -18,7 +18,7 @@ pub(super) struct EmptyTokens(Vec<PathBuf>);
 
 impl EmptyTokens {
     pub(super) fn of(config: &Config) -> Self {
-        Self(config.replaceable_secrets().filter(is_empty).collect())
+        Self(config.replaceable_secrets().filter(|path| is_empty(path)).collect())
     }
 
     pub(super) fn paths(&self) -> &[PathBuf] {
@@ -27,12 +27,12 @@ impl EmptyTokens {
 
     /// Call it when any file may have changed. A file that has had a token needs one from then on.
     pub(super) fn forget_filled(&mut self) {
-        self.0.retain(is_empty);
+        self.0.retain(|path| is_empty(path));
     }
 }
 
-fn is_empty(path: &PathBuf) -> bool {
-    let text = Reference::File(path.clone()).fetch("secret");
+fn is_empty(path: &Path) -> bool {
+    let text = Reference::File(path.into()).fetch("secret");
     text.is_ok_and(|text| text.expose().trim().is_empty())
 }
 

@@ -42,12 +42,11 @@ pub fn has_conflict(progress: &Progress) -> bool {
 
 /// Records a conflict. A rejected handshake may not report the watermark, so `None` keeps the known one.
 pub(crate) fn note(progress: &mut Progress, watermark: Option<Published>) {
-    let watermark = watermark.or(stored(progress).flatten());
+    let watermark = watermark.or_else(|| stored(progress).flatten());
     clear(progress);
-    let (name, incarnation) = watermark.map_or((CONFLICT.to_owned(), 0), |watermark| {
-        (format!("{CONFLICT}{}", watermark.position), watermark.incarnation)
-    });
-    progress.others.insert(name, incarnation.cast_signed());
+    let position = watermark.map_or_else(String::new, |last| last.position.to_string());
+    let incarnation = watermark.map_or(0, |last| last.incarnation);
+    progress.others.insert(format!("{CONFLICT}{position}"), incarnation.cast_signed());
 }
 
 pub(crate) fn clear(progress: &mut Progress) {
