@@ -113,7 +113,7 @@ pub use machine::{
     ReadLimits, ReadOutcome, ReadRefused, ReadStart, Rewound,
 };
 pub use position::{Offset, Position, StartAt};
-pub use progress::{InvalidProperty, KEPT_MAX, Kept, Loss, Progress, Published};
+pub use progress::{KEPT_MAX, Kept, Loss, Progress, Published};
 pub use records::RecordError;
 
 // Public for the other crates, the tests and released programs, but not in the reference.
@@ -133,6 +133,8 @@ pub use managed_ledger::{AppendBatch, AppendPermit, StoredTopic, WeakManagedLedg
 pub use names::{full_name, key_name, persistence_path};
 #[doc(hidden)]
 pub use position::{ParsePositionError, Place};
+#[doc(hidden)]
+pub use progress::InvalidProperty;
 #[doc(hidden)]
 pub use records::{CursorRecord, ListedEnd, ListedLedger, Snapshot, TopicRecord};
 #[cfg(feature = "io")]

@@ -156,9 +156,9 @@ pub use partition::partition_of;
 pub use producer::target;
 #[cfg(feature = "io")]
 pub use producer::{
-    EmbeddedRemote, EmbeddedTopic, EmbeddedTopicConfig, EmbeddedTopics, InvalidSource, LogRemote,
-    LogWriter, OpenTopicError, OpenedSession, Opening, Prepared, PublishError, RemoteProducer,
-    RemoteSession, SessionEvents,
+    EmbeddedRemote, EmbeddedTopic, EmbeddedTopicConfig, EmbeddedTopics, LogRemote, LogWriter,
+    OpenTopicError, OpenedSession, Opening, Prepared, PublishError, RemoteProducer, RemoteSession,
+    SessionEvents,
 };
 #[cfg(feature = "io")]
 pub use rate::{Rate, RateLimiter};
@@ -188,8 +188,8 @@ pub use port::{CursorPort, RemotePort, run};
 #[cfg(feature = "io")]
 #[doc(hidden)]
 pub use producer::{
-    CHECKPOINT_BYTES, CHECKPOINT_ENTRIES, EventSink, FaultCounts, FaultyRemote, KEEPER,
-    ReleaseOrder, RemoteFaults, SessionEvent, WallClock, WithSchemas,
+    CHECKPOINT_BYTES, CHECKPOINT_ENTRIES, EventSink, FaultCounts, FaultyRemote, InvalidSource,
+    KEEPER, ReleaseOrder, RemoteFaults, SessionEvent, WallClock, WithSchemas,
 };
 #[cfg(feature = "io")]
 #[doc(hidden)]
