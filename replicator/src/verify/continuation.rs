@@ -54,7 +54,7 @@ pub struct Continuation {
     pub may_repeat: u64,
     /// The copies of entries that the source has lost.
     pub only_at_remote: u64,
-    /// When the remote stored the last of those.
+    /// When the remote stored its last copy, if it has any of an entry after `after`.
     until_ms: Option<u64>,
     watermark: Option<Published>,
 }
@@ -117,7 +117,7 @@ impl Continuation {
     pub fn store_in(&self, progress: &mut Progress) {
         // The seek resends the confirmed entries that the remote lacks.
         progress.last_published = progress.last_published.min(self.watermark);
-        if let Some(until_ms) = self.until_ms.filter(|_| self.only_at_remote > 0) {
+        if let Some(until_ms) = self.until_ms {
             LostEntries { until_ms, after: self.after }.store_in(progress);
         }
     }
@@ -141,7 +141,7 @@ impl ContinuationSearch<'_> {
         let may_be_trimmed = is_trimmed && lowest.is_none_or(|lowest| Some(lowest) > confirmed);
         // Either the remote has lost data too, or a broker's log is older than its cursor.
         let doubts_cursor = tally.last_copied < confirmed
-            && tally.first <= confirmed
+            && !confirmed.is_some_and(|confirmed| self.has_trimmed(confirmed, tally.first))
             && !(self.is_region && may_be_trimmed);
         if doubts_cursor {
             tally = self.compare(None, window).await?;
@@ -149,15 +149,16 @@ impl ContinuationSearch<'_> {
         let skipped = acknowledged.filter(|_| !doubts_cursor).or_else(|| late_start(progress));
         let is_retained = |at: &Position| tally.first.is_some_and(|first| first <= *at);
         let skipped = skipped.filter(|at| self.is_region || Some(*at) <= tally.last);
+        let after = tally.last_copied.max(skipped).filter(is_retained);
         Ok(Continuation {
-            after: tally.last_copied.max(skipped).filter(is_retained),
+            after,
             has_copy: tally.last_copied.is_some(),
             lost: tally.holes.entries,
             first_lost: tally.holes.first,
             // Their origin resends them, and they get new positions here.
             may_repeat: tally.in_doubt + tally.copies.trailing_forwarded,
             only_at_remote: tally.copies.trailing,
-            until_ms: tally.copies.last_stored_ms,
+            until_ms: tally.copies.last_stored_ms.filter(|_| tally.copies.highest > after),
             watermark: self.received.watermark,
         })
     }
@@ -178,7 +179,7 @@ impl ContinuationSearch<'_> {
                     _ => None,
                 }));
             }
-            let copies = self.mark_copied(&mut candidates, floor).await?;
+            let copies = self.mark_copied(&mut candidates, floor, first).await?;
             // Only the window with the last copied entry shows which copies follow that.
             tally.copies = fewest.filter(|seen| seen.trailing < copies.trailing).unwrap_or(copies);
             fewest = Some(tally.copies);
@@ -230,6 +231,7 @@ impl ContinuationSearch<'_> {
         &self,
         candidates: &mut [Candidate],
         floor: Option<Position>,
+        first: Option<Position>,
     ) -> Result<Copies, VerifyError> {
         let (log, lost_earlier) = (self.cursor.log, LostEntries::of(&self.cursor.progress));
         let (mut scan, mut found) = (self.reader.copies(&self.source).await?, Copies::default());
@@ -251,6 +253,7 @@ impl ContinuationSearch<'_> {
                 };
                 let is_known = mark(candidates, &copy)
                     || Some(copy.source) < floor
+                    || self.has_trimmed(copy.source, first)
                     || lost_earlier.iter().any(|lost| lost.include(&copy));
                 found.add(&copy, is_known, is_forwarded);
             }
@@ -258,6 +261,13 @@ impl ContinuationSearch<'_> {
             tokio::task::yield_now().await;
         }
         Ok(found)
+    }
+
+    /// Whether retention has deleted the source's entry, if its topic begins at `first`. A broker's own log can also be
+    /// empty because it was restored.
+    fn has_trimmed(&self, entry: Position, first: Option<Position>) -> bool {
+        self.cursor.progress.last_published.is_some_and(|confirmed| entry <= confirmed.position)
+            && first.map_or(self.is_region, |first| entry < first)
     }
 
     /// Takes the source's entries in their order.

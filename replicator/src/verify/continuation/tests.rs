@@ -32,6 +32,8 @@ impl CopyReader for Remote {
     }
 }
 
+/// In the source's log, `-` is a trimmed entry.
+///
 /// The index at which the source continues, and the entries that are lost, may repeat, and are only at the remote.
 async fn search(
     (log, acknowledged): (&'static str, usize),
@@ -47,7 +49,10 @@ async fn search(
         ..CursorState::default()
     };
     let originals = || {
-        let batch = |(index, letter)| Ok(vec![Item::Entry((at(index), entry(letter)))]);
+        let batch = |(index, letter)| match letter {
+            b'-' => Ok(vec![Item::Trimmed]),
+            _ => Ok(vec![Item::Entry((at(index), entry(letter)))]),
+        };
         async move { Ok(stream::iter(log.bytes().enumerate().map(batch)).boxed()) }.boxed()
     };
     let watermark = Some(Published { incarnation: 1, position: at(remote.len() - 1) });
@@ -79,6 +84,8 @@ async fn region_continues_after_its_last_entry_that_the_remote_has() {
         ("trimmed copies before a match", ("abcdX", 1), "---de", [4, 0, 0, 1]),
         ("no copy of the backup is left", ("abcdX", 2), "----ef", [2, 0, 2, 2]),
         ("no copy is left", ("abcdXY", 2), "-----", [2, 0, 3, 0]),
+        ("a source that has trimmed all its entries", ("---", 3), "abcde", [0, 0, 0, 2]),
+        ("a source that has only new entries left", ("---XY", 3), "abcde", [0, 0, 0, 2]),
         ("the remote lacks confirmed entries", ("abcd", 4), "abXYZ", [2, 0, 0, 3]),
     ] {
         assert_eq!(search(source, remote, true).await, expected, "{case}");
