@@ -256,11 +256,18 @@ impl Admin {
             return Ok(None);
         }
         cursor.store(&|progress| found.store_in(progress)).await?;
+        access.announce_change();
+        let seek =
+            |to| self.source().move_cursor(link, Move::Seek(to), Mode::Force, access.replicator());
         let next =
             |last: Position| StartAt::Position(Position::new(last.ledger, last.entry.next()));
-        let seek = Move::Seek(found.after.map_or(StartAt::Earliest, next));
-        access.announce_change();
-        self.source().move_cursor(link, seek, Mode::Force, access.replicator()).await?;
+        match (seek(found.after.map_or(StartAt::Earliest, next)).await, found.after) {
+            // Retention has deleted the entry since the search, so the topic now begins after it.
+            (Err(_), Some(last)) if self.has_trimmed(topic, last).await => {
+                seek(StartAt::Earliest).await?
+            }
+            (moved, _) => moved?,
+        };
         let Continuation { only_at_remote, lost, may_repeat, .. } = found;
         tracing::warn!(
             topic,
@@ -272,6 +279,10 @@ impl Admin {
         );
         self.manager.report_dropped(link, Cause::Skip, lost).await;
         Ok(Some(found))
+    }
+
+    async fn has_trimmed(&self, topic: &str, entry: Position) -> bool {
+        self.topic_for(topic, Mode::Force).await.is_ok_and(|ledger| ledger.is_trimmed(entry))
     }
 
     async fn create_missing_cursor(&self, (topic, remote): Link<'_>) -> Result<(), Error> {

@@ -286,3 +286,18 @@ fn topics_that_are_newer_than_the_sources_backup_continue_in_any_order() {
         assert_eq!(regions.run(&format!("consume --region east {topic}"), 0).lines().count(), 10);
     }
 }
+
+#[test]
+fn rejoin_continues_a_topic_whose_last_replicated_ledger_is_trimmed_meanwhile() {
+    let regions = Regions::new();
+    regions.run("topic retention --region west orders --size 1 --yes", 0);
+    regions.send("orders", "east");
+    regions.copy("west", "west.backup");
+    regions.send("orders", "east");
+    regions.copy("west.backup", "west");
+    regions.run("publish --region west orders --input lines", 0);
+    let said = regions.run("rejoin --region west --remote east --yes", 0);
+    assert!(said.contains("has lost 5 entries"), "{said}");
+    regions.run("replicate --from west --to east --all", 0);
+    assert_eq!(regions.orders("east"), 20);
+}
