@@ -262,9 +262,9 @@ async fn execute(
             let resend = watermarks::asking((owner, admin), remote, to, resend).boxed();
             report(with_progress(outbox, progress.subscribe(), Value::clone, resend).await?)
         }
-        Command::Rejoin { remote, to, topics, run, consent } => {
+        Command::Rejoin { remote, to, map, topics, run, consent } => {
             let rejoin =
-                watermarks::rejoin((owner, admin), &remote, to, &topics, run.mode(consent));
+                watermarks::rejoin((owner, admin), &remote, (to, map), &topics, run.mode(consent));
             report(with_progress(outbox, progress.subscribe(), Value::clone, rejoin.boxed()).await?)
         }
         Command::Pause { remote, topics, paused } => {

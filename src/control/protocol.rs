@@ -208,6 +208,8 @@ pub(crate) enum Command {
         remote: String,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         to: Option<Remote>,
+        #[serde(default, skip_serializing_if = "Renames::is_empty")]
+        map: Renames,
         topics: Vec<String>,
         run: Run,
         consent: Consent,

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use georepl::__private::{address_to_ask, running_remote, with_remote};
+use georepl::__private::{Recalled, address_to_ask, recall, running_remote, with_remote};
 use georepl::admin::{Mode, Rejoin};
-use georepl::manager::NameMap;
+use georepl::manager::{NameMap, Rename};
 use georepl::replicator::__private::Watermarks;
 use georepl::replicator::{EmbeddedRemote, RemoteProducer};
 use georepl::{Admin, Error, ErrorKind};
@@ -12,7 +12,7 @@ use georepl::{Admin, Error, ErrorKind};
 use super::failure::Failure;
 use super::owner::Owner;
 use super::remote::Target;
-use crate::config;
+use crate::config::{self, Renames};
 
 pub(super) async fn serve(
     owner: &Owner,
@@ -46,7 +46,7 @@ pub(super) async fn asking<T, F: Future<Output = Result<T, Error>>>(
 pub(super) async fn rejoin(
     (owner, admin): (&Owner, &Admin),
     remote: &str,
-    given: Option<config::Remote>,
+    (given, map): (Option<config::Remote>, Renames),
     topics: &[String],
     mode: Mode,
 ) -> Result<Rejoin, Error> {
@@ -54,7 +54,7 @@ pub(super) async fn rejoin(
         Some(running) => Some(running),
         None => address_to_ask(admin, remote, given.map(|to| to.address_as(remote)))
             .await?
-            .map(|address| (address, NameMap::default())),
+            .zip(Some(with_stored_mapping(admin, remote, map).await?)),
     };
     let Some((address, names)) = found else {
         let cause =
@@ -68,6 +68,18 @@ pub(super) async fn rejoin(
     };
     target.close().await.map_err(Error::other)?;
     result
+}
+
+/// A topic without a cursor has not stored its name at the remote, so it gets the one that `replicate` would give it.
+async fn with_stored_mapping(
+    admin: &Admin,
+    remote: &str,
+    mut map: Renames,
+) -> Result<NameMap, Error> {
+    let topics = admin.clone().matching([]).topics().await?;
+    let Recalled { repeated, reversed, .. } = recall(admin, remote, &map.parse()?, &topics).await;
+    map.0.extend(repeated.iter().chain(&reversed).map(Rename::to_string));
+    map.parse()
 }
 
 fn target_at(

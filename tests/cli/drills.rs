@@ -301,3 +301,31 @@ fn rejoin_continues_a_topic_whose_last_replicated_ledger_is_trimmed_meanwhile() 
     regions.run("replicate --from west --to east --all", 0);
     assert_eq!(regions.orders("east"), 20);
 }
+
+#[test]
+fn rejoin_finds_a_recreated_topic_under_its_mapped_name() {
+    let regions = Regions::new();
+    let publish = |topic| regions.run(&format!("publish --region west {topic} --input lines"), 0);
+    let replicate = "replicate --from west --to east --all";
+    publish("shop/eu/old");
+    regions.run(&format!("{replicate} --map shop/eu=store/eu"), 0);
+    regions.copy("west", "west.backup");
+    // The backup has stored the first mapping, and only the configuration has the second.
+    let topics = ["eu/new", "us/new"];
+    publish("shop/eu/new");
+    publish("shop/us/new");
+    regions.run(&format!("{replicate} --map shop/us=store/us"), 0);
+    regions.copy("west.backup", "west");
+    publish("shop/eu/new");
+    publish("shop/us/new");
+    let config = "region = 'west'\n[remote.east]\nurl = 'east'\nmap = 'shop/us=store/us'\n\
+                  [[rule]]\nmatch = '*'\nto = 'east'\n";
+    std::fs::write(regions.0.path().join("west.toml"), config).unwrap();
+    let said = regions.run("rejoin --config west.toml --remote east --yes", 0);
+    assert!(said.contains("2 topics will continue"), "{said}");
+    regions.run(&format!("{replicate} --map shop/us=store/us"), 0);
+    for topic in topics {
+        let copies = regions.run(&format!("consume --region east store/{topic}"), 0);
+        assert_eq!(copies.lines().count(), 10, "{topic}");
+    }
+}

@@ -166,16 +166,10 @@ fn fill(command: &Command, flags: &mut Flags) -> Result<(), Error> {
         if let Some(address) = file.remote(&name, is_new)? {
             flags.0.drain(at);
             flags.add("--to", address);
-            let table = &file.salvaged.config.remotes[&name];
-            for rename in &table.map.0 {
-                let key = format!("remote.{name}.map");
-                rename.parse::<Rename>().map_err(|why| file.salvaged.config.error(&key, why))?;
-                let is_given = |it: &OsString| *it == **rename || *it == *format!("--map={rename}");
-                if !flags.0.iter().any(is_given) {
-                    flags.add("--map", rename);
-                }
-            }
-            if table.create_topics && command.get_name() == "replicate" {
+            file.supply_mapping(&name, flags)?;
+            if file.salvaged.config.remotes[&name].create_topics
+                && command.get_name() == "replicate"
+            {
                 flags.set("--create-topics");
             }
             remote = Some(name);
@@ -187,6 +181,9 @@ fn fill(command: &Command, flags: &mut Flags) -> Result<(), Error> {
         && let Some(address) = name.to_str().and_then(|name| file.address_to_ask(name))
     {
         flags.add("--to", address);
+        if command.get_name() == "rejoin" {
+            file.supply_mapping(&name.to_string_lossy(), flags)?;
+        }
     }
     match (region, &file) {
         _ if is_complete => {}
@@ -243,6 +240,21 @@ impl File {
         self.salvaged.refuse(Damage::Tables, "name the remote")?;
         let mut plans = self.salvaged.config.plans();
         Ok(plans.next().filter(|_| plans.next().is_none()))
+    }
+
+    /// Adds the `map` of one of the file's remotes.
+    fn supply_mapping(&self, remote: &str, flags: &mut Flags) -> Result<(), Error> {
+        let config = &self.salvaged.config;
+        for rename in &config.remotes[remote].map.0 {
+            let key = format!("remote.{remote}.map");
+            rename.parse::<Rename>().map_err(|why| config.error(&key, why))?;
+            let is_given =
+                |word: &OsString| *word == **rename || *word == *format!("--map={rename}");
+            if !flags.0.iter().any(is_given) {
+                flags.add("--map", rename);
+            }
+        }
+        Ok(())
     }
 
     /// Adds the rules' topics, and what the `remote` of the command carries.

@@ -342,6 +342,8 @@ Examples:
         #[arg(long, value_name = "ADDRESS", value_parser = OsStringValueParser::new().try_map(Remote::read))]
         to: Option<Remote>,
         #[command(flatten)]
+        map: MapArg,
+        #[command(flatten)]
         confirm: Confirmation,
     },
     /// Reset a replication cursor to a position or a time.

@@ -121,7 +121,9 @@ pub(crate) async fn run(command: RegionCommand, interrupt: Interrupt) -> Result<
         On::Pause(args) => remote::set_paused(args, true, interrupt).await,
         On::Resume(args) => remote::set_paused(args, false, interrupt).await,
         On::Resend { of, to, confirm } => remote::resend(of, to, &confirm, interrupt).await,
-        On::Rejoin { of, to, confirm } => rejoin::run(of, to, &confirm, interrupt).await,
+        On::Rejoin { of, to, map, confirm } => {
+            rejoin::run(of, to, map.into(), &confirm, interrupt).await
+        }
         On::Seek { of, to, confirm } => move_cursor(of, to, &confirm, interrupt).await,
         On::Skip { of, entries, confirm, .. } => {
             move_cursor(of, Move::Skip(entries.unwrap_or(0)), &confirm, interrupt).await

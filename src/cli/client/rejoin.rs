@@ -11,18 +11,20 @@ use super::view::View;
 use crate::cli::args::{Confirmation, PauseArgs};
 use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
-use crate::config::Remote;
+use crate::config::{Remote, Renames};
 use crate::control::Failure;
 use crate::control::protocol::Command;
 
 pub(super) async fn run(
     PauseArgs { at, topics, matching, remote, output }: PauseArgs,
     to: Option<Remote>,
+    map: Renames,
     confirm: &Confirmation,
     interrupt: Interrupt,
 ) -> Result<Health, Failure> {
     let (to, run, consent) = (to.map(Remote::absolute), confirm.run(), confirm.consent());
-    let command = Command::Rejoin { remote, to, topics, run, consent }.matching(matching.globs());
+    let command =
+        Command::Rejoin { remote, to, map, topics, run, consent }.matching(matching.globs());
     print_response(&at.region, command, &output, interrupt, print).await
 }
 
