@@ -10,7 +10,7 @@ use super::handle::Region;
 const KEY: &str = "instance";
 
 impl Region {
-    /// A random number, which is stored at its first use. 0 if the stored value is invalid.
+    /// A random number, which is stored at its first use, or when a directory is opened. 0 if the stored value is invalid.
     pub(crate) async fn instance(&self) -> Result<u64, Arc<str>> {
         let load = async {
             loop {

@@ -329,3 +329,19 @@ fn rejoin_finds_a_recreated_topic_under_its_mapped_name() {
         assert_eq!(copies.lines().count(), 10, "{topic}");
     }
 }
+
+#[test]
+fn backup_from_before_the_first_replication_is_not_taken_for_another_region() {
+    let regions = Regions::new();
+    regions.run("publish --region north old --input lines", 0);
+    regions.copy("north", "north.backup");
+    for is_restored in [false, true] {
+        regions.run("publish --region north orders --input lines", 0);
+        if is_restored {
+            regions.run("rejoin --region north --remote east --to east --yes", 0);
+        }
+        regions.run("replicate --from north --to east --all", 0);
+        regions.copy("north.backup", "north");
+    }
+    assert_eq!(regions.orders("east"), 15);
+}
