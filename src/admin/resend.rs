@@ -165,7 +165,10 @@ impl Admin {
 
         let is_empty =
             checked.is_some_and(|it| it.received.is_empty) && ledger.start() < ledger.end();
-        if progress.loss.map_or(is_empty, |loss| loss.left.is_none())
+        // The remote would refuse a refill of a topic that its producers have created again.
+        let is_recreated = checked.is_some_and(|checked| !checked.received.is_empty)
+            && !loss::was_refilled_by(&cursor);
+        if progress.loss.map_or(is_empty, |loss| loss.left.is_none() && !is_recreated)
             && let Some(advice) = loss::needs_refill(region, &cursor, remote).await?
         {
             return Err(Error::other(advice));

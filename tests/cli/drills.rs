@@ -345,3 +345,35 @@ fn backup_from_before_the_first_replication_is_not_taken_for_another_region() {
     }
     assert_eq!(regions.orders("east"), 15);
 }
+
+#[test]
+fn pair_continues_a_topic_that_is_newer_than_the_backup() {
+    for has_early_producer in [true, false] {
+        let regions = Regions::new();
+        let both_ways = || {
+            regions.run("replicate --from west --to east --all", 0);
+            regions.run("replicate --from east --to west --all", 0);
+        };
+        both_ways();
+        regions.copy("east", "east.backup");
+        regions.run("publish --region west new --input lines", 0);
+        regions.run("publish --region east new --input lines", 0);
+        both_ways();
+        regions.copy("east.backup", "east");
+        if has_early_producer {
+            regions.run("publish --region east new --input lines", 0);
+        } else {
+            assert!(
+                regions.run("resend --region west --remote east --yes", 1).contains("refill it")
+            );
+            regions.run("replicate --from west --to east new --restore", 0);
+        }
+        regions.run("resend --region west --remote east --yes", 0);
+        regions.run("rejoin --region east --remote west --yes", 0);
+        regions.run("publish --region east new --input lines", 0);
+        both_ways();
+        let count =
+            |region| regions.run(&format!("consume --region {region} new"), 0).lines().count();
+        assert_eq!([count("west"), count("east")], [if has_early_producer { 20 } else { 15 }, 15]);
+    }
+}

@@ -50,15 +50,20 @@ pub(crate) async fn needs_refill(
     cursor: &ManagedCursor,
     remote: &str,
 ) -> Result<Option<String>, Error> {
-    let needs_more = RunOptions::of(&cursor.progress()).was_restore
-        || Scope::of(&cursor.progress(), false).restore_before.is_some()
+    let needs_more = was_refilled_by(cursor)
         || restores::state(region, cursor.ledger()).await?.has_received_from(remote);
     Ok(needs_more.then(|| {
         format!(
             "{remote} needs more than this region's own messages; refill it with georepl replicate \
-             --restore, or send only those with georepl seek --to earliest"
+             --restore before its producers start, or send only those with georepl seek --to earliest"
         )
     }))
+}
+
+/// Whether the cursor has run a restore, which has also sent other regions' messages.
+pub(crate) fn was_refilled_by(cursor: &ManagedCursor) -> bool {
+    let progress = cursor.progress();
+    RunOptions::of(&progress).was_restore || Scope::of(&progress, false).restore_before.is_some()
 }
 
 /// The [`unresolved`] loss of the source.
