@@ -127,9 +127,12 @@ impl Admin {
         answers: &Answers,
         mode: Mode,
     ) -> Result<BTreeMap<String, String>, Error> {
-        let checked = answers.values().flatten().flatten();
-        let mut standings = checked.map(|checked| checked.comparison.standing);
-        if standings.all(|standing| matches!(standing, Standing::Intact | Standing::New)) {
+        let shows_no_loss = |checked: &Checked| match checked.comparison.standing {
+            // A remote that has forgotten a handshake has lost the topic, although it had confirmed no entry.
+            Standing::New => checked.cursor.progress.incarnation == 0,
+            standing => standing == Standing::Intact,
+        };
+        if answers.values().flatten().flatten().all(shows_no_loss) {
             return Ok(BTreeMap::new());
         }
         let mut others = self.all_topics().await?;
