@@ -11,6 +11,7 @@ use std::path::Path;
 use georepl::__private::{prepare_for_recreation, remove_drained, with_remote};
 use georepl::Message;
 use georepl::admin::{Rejoin, ReplicationStatus};
+use georepl::cursor::Retention;
 use tempfile::TempDir;
 
 use super::*;
@@ -29,6 +30,10 @@ struct World {
     regions: BTreeMap<&'static str, Arc<Region>>,
     topics: Vec<String>,
     published: u64,
+    /// By region, `published` at its last backup.
+    backed_up: BTreeMap<&'static str, u64>,
+    /// The messages that their origin has lost in a restore.
+    lost: BTreeSet<String>,
     /// The messages that an operator has skipped.
     skipped: BTreeSet<String>,
     /// Those of them that their origin's backup still has to send.
@@ -73,6 +78,10 @@ async fn live_through(first: u64, histories: u64) {
     }
 }
 
+fn text_of(entry: &georepl::cursor::Entry) -> String {
+    String::from_utf8(Frame::parse(entry.payload.clone()).unwrap().payload().into()).unwrap()
+}
+
 fn copy_directory(from: &Path, to: &Path) {
     if to.exists() {
         fs::remove_dir_all(to).unwrap();
@@ -92,6 +101,8 @@ impl World {
             regions: BTreeMap::new(),
             topics: Vec::new(),
             published: 0,
+            backed_up: BTreeMap::new(),
+            lost: BTreeSet::new(),
             skipped: BTreeSet::new(),
             skipped_since_backup: BTreeSet::new(),
             sought: BTreeSet::new(),
@@ -105,11 +116,11 @@ impl World {
                 world.publish(from, &topic).await;
             }
         }
-        for link in links {
-            assert!(world.replicate_all(*link).await);
-        }
         for name in [WEST, EAST] {
             world.back_up(name).await;
+        }
+        for link in links {
+            assert!(world.replicate_all(*link).await);
         }
         world
     }
@@ -137,6 +148,20 @@ impl World {
         }
     }
 
+    /// Lets retention delete what west has replicated. A two-way pair would need those entries for a refill.
+    async fn trim(&mut self) {
+        let topic = self.random.choice(self.topics_of(WEST).await).unwrap();
+        let admin = self.admin((WEST, EAST));
+        if self.links.len() == 1
+            && admin.why(std::slice::from_ref(&topic)).await.is_ok_and(|rows| !rows.is_empty())
+        {
+            let expire = |retention: &mut Retention| *retention = Retention::NONE;
+            let change = admin.update_retention(&topic, expire, Mode::Force).await.unwrap();
+            println!("west trims {topic}: {:?}", change.deleted);
+            admin.remove_retention(&topic, Mode::Force).await.unwrap();
+        }
+    }
+
     /// Skips the first message of the backlog. Only in a one-way pair does the test know which that is.
     async fn skip(&mut self, link @ (from, to): Link, topic: &str) {
         let lacking = self.lacking(link, topic).await;
@@ -154,6 +179,9 @@ impl World {
 
     /// The guide's steps after a restore.
     async fn recover(&mut self) {
+        if self.random.bool() {
+            self.trim().await;
+        }
         if self.random.bool() {
             let (from, _) = *self.random.choice(self.links).unwrap();
             let topic = self.any_topic();
@@ -186,7 +214,7 @@ impl World {
         let (admin, topics) = (self.admin(link), [topic.to_owned()]);
         let command = self.random.u8(..4);
         println!("{from} runs command {command} on {topic}");
-        let has_found = match command {
+        match command {
             0 => self.replicate(link, topic).await.is_some(),
             1 => admin
                 .resend(to, &topics, Mode::Force)
@@ -202,21 +230,26 @@ impl World {
                     refusal.is_some_and(|error| error.to_string().contains("has lost entries"));
                 is_lost && remove_drained(&admin, to, &topics, Mode::Force).await.is_err()
             }
-        };
-        // Only a replication gives a topic its cursor, and a report says nothing of a topic without one.
-        let known = BTreeSet::from_iter(
-            admin.why(&[]).await.unwrap().into_iter().map(|status| status.topic),
-        );
-        for topic in self.topics_of(from).await.iter().filter(|topic| !known.contains(*topic)) {
+        }
+    }
+
+    /// Only a replication gives a topic its cursor, and a report says nothing of a topic without one. Returns whether
+    /// there was such a topic.
+    async fn start_new_topics(&self, link @ (from, _): Link) -> bool {
+        let known = self.admin(link).why(&[]).await.unwrap();
+        let mut topics = self.topics_of(from).await;
+        topics.retain(|topic| known.iter().all(|status| status.topic != *topic));
+        for topic in &topics {
             self.replicate(link, topic).await;
         }
-        has_found
+        !topics.is_empty()
     }
 
     async fn follow_advice(&mut self) {
         for _ in 0..ADVICE_ROUNDS_MAX {
             let mut is_green = true;
             for link in self.links.iter().copied() {
+                is_green &= !self.start_new_topics(link).await;
                 for status in self.admin(link).why(&[]).await.unwrap() {
                     // The remedy of an earlier topic may have covered this one.
                     let now = self.admin(link).why(&[status.topic]).await.unwrap().remove(0);
@@ -246,7 +279,19 @@ impl World {
             }
             self.rejoin(link, &[]).await;
         } else if why.contains("georepl resend") {
-            admin.resend(to, &[], Mode::Force).await.unwrap();
+            let report = admin.resend(to, &[], Mode::Force).await.unwrap();
+            println!("{from} resends: {report:?}");
+            // A manual seek may have passed the entries that reuse the positions of the lost ones.
+            if self.sought.contains(topic)
+                && report.failed.get(topic).is_some_and(|cause| cause.contains("and seek to it"))
+            {
+                let first_missing = self.first_missing(link, topic).await;
+                admin.seek(topic, to, first_missing, Mode::Force).await.unwrap();
+            }
+        } else if why.contains("refill it") && !self.own(to, to, topic).await.is_empty() {
+            println!("{to} has created the topic again, so {from} resends it");
+            let report = admin.resend(to, std::slice::from_ref(topic), Mode::Force).await.unwrap();
+            assert_eq!(report.changed, [&**topic], "{report:?}");
         } else if why.contains("refill it") {
             admin.seek(topic, to, StartAt::Earliest, Mode::Force).await.unwrap();
         }
@@ -266,6 +311,7 @@ impl World {
             );
         }
         let done = rejoin(Mode::Force).await.unwrap();
+        assert!(done.failed.values().all(|cause| !cause.contains("another region")), "{done:?}");
         assert_eq!(format!("{:?}", done.changed), format!("{:?}", plan.changed));
         for found in &plan.changed {
             assert_eq!(self.replicate(link, &found.topic).await, None);
@@ -273,10 +319,9 @@ impl World {
             let lost =
                 lacking.iter().filter(|message| self.skipped_since_backup.contains(*message));
             assert_eq!((found.lost, found.may_repeat), (lost.count() as u64, 0), "{lacking:?}");
-            let (kept, copies) =
-                (self.own(from, from, &found.topic).await, self.own(to, from, &found.topic).await);
-            let only_there = copies.iter().filter(|copy| !kept.contains(copy)).count() as u64;
-            assert!(found.only_at_remote <= only_there, "{found:?}: {kept:?}, {copies:?}");
+            let copies = self.own(to, from, &found.topic).await;
+            let only_there = copies.iter().filter(|copy| self.lost.contains(*copy)).count() as u64;
+            assert!(found.only_at_remote <= only_there, "{found:?}: {copies:?}");
         }
         done
     }
@@ -307,6 +352,7 @@ impl World {
         let path = self.directory.path().join(name);
         copy_directory(&path, &path.with_extension("backup"));
         self.open(name).await;
+        self.backed_up.insert(name, self.published);
         self.skipped_since_backup.retain(|message| !message.starts_with(name));
     }
 
@@ -315,6 +361,8 @@ impl World {
         self.close(name).await;
         let path = self.directory.path().join(name);
         copy_directory(&path.with_extension("backup"), &path);
+        let newer = self.backed_up[name] + 1..=self.published;
+        self.lost.extend(newer.map(|number| format!("{name} {number}")));
         self.open(name).await;
     }
 
@@ -365,11 +413,8 @@ impl World {
         let Some(ledger) = self.regions[name].inspect(topic).await.unwrap() else {
             return Vec::new();
         };
-        let text = |entry: georepl::cursor::Entry| {
-            String::from_utf8(Frame::parse(entry.payload).unwrap().payload().into()).unwrap()
-        };
-        let all = entries(&ledger).await.into_iter().map(text);
-        all.filter(|message| message.starts_with(origin)).collect()
+        let all = entries(&ledger).await;
+        all.iter().map(text_of).filter(|message| message.starts_with(origin)).collect()
     }
 
     async fn lacking(&self, (from, to): Link, topic: &str) -> Vec<String> {
@@ -377,6 +422,17 @@ impl World {
             (self.own(from, from, topic).await, self.own(to, from, topic).await);
         kept.retain(|message| !copies.contains(message));
         kept
+    }
+
+    async fn first_missing(&self, link @ (from, _): Link, topic: &str) -> StartAt {
+        let lacking = self.lacking(link, topic).await;
+        let is_missing = |entry: &georepl::cursor::Entry| {
+            let text = text_of(entry);
+            lacking.contains(&text) && !self.skipped.contains(&text)
+        };
+        let ledger = self.regions[from].inspect(topic).await.unwrap().unwrap();
+        let first = entries(&ledger).await.into_iter().find(is_missing);
+        first.map_or(StartAt::Latest, |entry| StartAt::Position(entry.position))
     }
 
     /// How many the remote lacks although no operator has skipped them.
