@@ -252,6 +252,9 @@ impl RemoteWatch {
         fallback: Fallback,
     ) -> Result<bool, Error> {
         let (source, mut result) = (RegionSource(self.region.clone()), Ok(false));
+        // If the mapping gives a topic's name to another one, the watermark is the other one's.
+        let has_own_name = |topic: &&String| self.remote.names.check(topic).is_ok();
+        let topics = Vec::from_iter(topics.iter().filter(has_own_name).cloned());
         for page in topics.chunks(PAGE_TOPICS) {
             let answers = match &result {
                 Ok(_) => ask(&source, &self.remote, page, fallback).await,

@@ -9,7 +9,7 @@ use georepl_tests::outputs::{assert_alerts, metric};
 use serde_json::Value;
 
 use super::{config, to_east};
-use crate::{BINARY, Site, assert_ok, lines, on, publish, run, stderr, stdout};
+use crate::{BINARY, Site, assert_ok, fed, georepl, lines, on, publish, run, stderr, stdout};
 
 fn overview(daemon: &Daemon) -> Value {
     daemon.http().send("GET /v1/overview").json()
@@ -88,6 +88,32 @@ fn topic_that_a_mapping_refuses_is_stuck() {
     let row =
         until("the row", || west.replications().into_iter().find(|it| it["state"] == "stuck"));
     assert!(row.to_string().contains("change the mapping"), "{row}");
+}
+
+#[test]
+fn copy_that_a_mapping_gives_to_another_topic_is_not_taken_for_a_loss_of_the_source() {
+    let site = Site::new();
+    let (east, rule) = (&site.east, "[[rule]]\nmatch = '*'\nto = 'east'\n");
+    let mut unmapped = site.daemon("sender", &format!("[remote.east]\nurl = '{east}'\n{rule}"));
+    let has_copies = |count: usize| {
+        let copies = || stdout(&on(east, &["consume", "orders"])).lines().count();
+        until("the copies", || (copies() == count).then_some(()));
+    };
+    unmapped.publish("orders", &lines(0..3));
+    has_copies(3);
+    unmapped.stop("TERM");
+
+    let remote = format!("[remote.east]\nurl = '{east}'\nmap = 'public/us=public/default'\n{rule}");
+    let region = format!("{}/data/sender", site.beside("sender").display());
+    assert_ok(&fed(georepl(&["publish", "--region", &region, "public/us/orders"]), &lines(3..5)));
+    let mut mapped = site.daemon("sender", &remote);
+    has_copies(5);
+    mapped.stop("TERM");
+    // The daemon asks the remote when it starts, and `why` waits for that question.
+    let restarted = site.daemon("sender", &remote);
+    until("the row", || restarted.replications().into_iter().find(|row| row["state"] == "stuck"));
+    let why = stdout(&on(&region, &["why"]));
+    assert!(why.contains("change the mapping") && !why.contains("lost data"), "{why}");
 }
 
 #[test]
