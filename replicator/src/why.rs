@@ -297,7 +297,7 @@ impl fmt::Display for Reason {
             Self::RemoteAhead { watermark } => write!(
                 f,
                 "the source lost data: it cannot continue after {watermark}, the remote's last entry; \
-                 restore the source, or seek to the next entry that the remote should receive"
+                 a rejoin or a seek has to choose where it continues"
             ),
             Self::CursorBehind { watermark, last_published } => write!(
                 f,
