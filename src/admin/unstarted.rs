@@ -1,7 +1,7 @@
-//! Finds the topics of a Pulsar source that a configuration selects, and that have no anchor.
+//! Finds the topics of a Pulsar source that a configuration selects, and that its daemon has not taken up.
 //!
 //! A daemon reports a refusal to other processes through the topic's anchor. It cannot do that if it refuses the topic
-//! before it has one, for example because two topics would get one name at the remote. Only the configuration then
+//! before it opens that, for example because two topics would get one name at the remote. Only the configuration then
 //! shows that the topic should be replicated.
 
 use std::collections::BTreeSet;
@@ -35,10 +35,11 @@ pub struct Expected {
 struct Reported<'a> {
     /// By topic and remote. `None` stands for all remotes.
     links: BTreeSet<(&'a str, Option<&'a str>)>,
-    has_owner: bool,
+    /// The topics and remotes among them that a process has taken up.
+    owned: BTreeSet<(&'a str, Option<&'a str>)>,
 }
 
-/// The rows that a report of `why` lacks. `named` is its selection.
+/// The rows that a report of `why` lacks, or has without their cause. `named` is its selection.
 ///
 /// # Errors
 /// The topics cannot be listed.
@@ -55,10 +56,12 @@ pub async fn unstarted_in_why(
         [] => admin.topics().await?,
         named => admin.partitions_of(named).await?,
     };
-    let reported = Reported {
-        links: report.iter().map(|row| (&*row.topic, row.remote.as_deref())).collect(),
-        has_owner: report.iter().any(|row| row.reason != Reason::NotRunning.name()),
-    };
+    let mut reported = Reported::default();
+    for row in report {
+        let link = (&*row.topic, row.remote.as_deref());
+        reported.links.insert(link);
+        reported.owned.extend((row.reason != Reason::NotRunning.name()).then_some(link));
+    }
     let row = |finding: Finding| ReplicationStatus {
         topic: finding.subject.topic.clone().unwrap_or_default(),
         remote: finding.subject.remote.clone(),
@@ -87,7 +90,10 @@ pub async fn unstarted_in_status(
         let remotes = anchors.chain(topic.unowned.iter().map(String::as_str)).map(Some);
         let all = (topic.state == "Unopened").then_some(None);
         reported.links.extend(remotes.chain(all).map(|remote| (&*topic.topic, remote)));
-        reported.has_owner |= topic.cursors.iter().any(|cursor| cursor.owner.is_some());
+        let owned = topic.cursors.iter().filter(|cursor| cursor.owner.is_some());
+        reported
+            .owned
+            .extend(owned.map(|cursor| (&*topic.topic, cursor.cursor.strip_prefix(&prefix))));
     }
     let topics = Vec::from_iter(report.topics.iter().map(|topic| topic.topic.clone()));
     Box::pin(find(admin, expected, &topics, &reported)).await
@@ -100,13 +106,14 @@ async fn find(
     reported: &Reported<'_>,
 ) -> Result<Vec<Finding>, Error> {
     // Without any owner no daemon is running, so waiting would change nothing.
-    let deadline = Instant::now() + if reported.has_owner { START_TIMEOUT } else { Duration::ZERO };
+    let deadline =
+        Instant::now() + if reported.owned.is_empty() { Duration::ZERO } else { START_TIMEOUT };
     let mut findings = Vec::new();
     for plan in expected {
         let is_reported = |topic: &str| {
-            [None, Some(&*plan.remote)]
-                .iter()
-                .any(|remote| reported.links.contains(&(topic, *remote)))
+            let links =
+                if plan.names.check(topic).is_ok() { &reported.links } else { &reported.owned };
+            [None, Some(&*plan.remote)].iter().any(|remote| links.contains(&(topic, *remote)))
         };
         let is_selected = |topic: &str| plan.patterns.iter().any(|pattern| pattern.matches(topic));
         let missing = topics.iter().filter(|topic| is_selected(topic) && !is_reported(topic));

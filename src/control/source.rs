@@ -1,6 +1,6 @@
 //! What commands do differently if their source is a Pulsar cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use georepl::__private::{
     Carry, Expected, LAG_MAX, add_standby, add_warnings, check_take_over, check_with_refusals,
@@ -59,6 +59,8 @@ pub(super) async fn why(
 ) -> Result<Vec<ReplicationStatus>, Error> {
     let mut report = admin.why(topics).await?;
     let unstarted = unstarted_in_why(admin, &expected(configured, &[])?, topics, &report).await?;
+    let replaced = BTreeSet::from_iter(unstarted.iter().map(|row| (&row.topic, &row.remote)));
+    report.retain(|row| !replaced.contains(&(&row.topic, &row.remote)));
     report.extend(unstarted);
     Ok(report)
 }

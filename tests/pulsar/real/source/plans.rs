@@ -78,11 +78,14 @@ fn daemon_copies_an_empty_namespace_and_status_fails_for_a_mistyped_subscription
 }
 
 #[test]
-fn status_and_why_fail_for_a_selected_topic_without_an_anchor() {
+fn status_and_why_fail_for_a_selected_topic_that_the_daemon_has_not_taken_up() {
     let route = Route::new(&SHARED);
-    let [orders, refused] = ["orders", "refused"].map(|name| route.with_backlog(name));
+    let [orders, refused, anchored] =
+        ["orders", "refused", "anchored"].map(|name| route.with_backlog(name));
+    let absent = format!("{}/absent", route.namespace);
     let config = format!(
-        "source = '{}'\n[remote.east]\nurl = '{}'\ncreate_topics = true\nmap = '{orders}={refused}'\n\
+        "source = '{}'\n[remote.east]\nurl = '{}'\ncreate_topics = true\n\
+         map = ['{orders}={refused}', '{absent}={anchored}']\n\
          [[rule]]\nmatch = '{}/*'\nto = 'east'\n",
         route.west, route.east, route.namespace
     );
@@ -96,6 +99,8 @@ fn status_and_why_fail_for_a_selected_topic_without_an_anchor() {
     for command in ["status", "why"] {
         assert!(said(command, &orders, 1).contains("its replication has not started"));
     }
+    // One refused topic has an anchor from a run without the mapping.
+    route.said("replicate", &format!("{anchored} --create-topics"), 0);
     let _daemon = Daemon::start(env!("CARGO_BIN_EXE_georepl"), route.shell.0.path(), &config);
     until("the copies", || {
         (route.show("east", &refused, "stats")["msgInCounter"].as_u64() > Some(0)).then_some(())
@@ -103,7 +108,7 @@ fn status_and_why_fail_for_a_selected_topic_without_an_anchor() {
     // The daemon starts a new topic within seconds, which is no fault.
     route.with_backlog("new");
     for command in ["status", "why"] {
-        for selection in ["", &refused] {
+        for selection in ["", &refused, &anchored] {
             let said = said(command, selection, 1);
             assert!(
                 said.contains("change the mapping") && !said.contains("has not started"),
