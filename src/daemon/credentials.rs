@@ -1,6 +1,6 @@
 //! Checks the tokens and certificates that the clients and listeners read again for each connection.
 //!
-//! Those keep the previous content of a file that has become unusable, so the daemon seems healthy until its next
+//! Most keep the previous content of a file that has become unusable, so the daemon seems healthy until its next
 //! restart. Every reload therefore checks all of them, whichever file has changed.
 
 use std::path::{Path, PathBuf};
