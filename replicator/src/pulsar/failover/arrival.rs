@@ -182,6 +182,11 @@ impl Arrival {
         Self { lost_end: known.or_else(|| Some(End::at(end))), ..self.of_topic(topic, created_ms) }
     }
 
+    /// What outlasts the moves. The copies of a lost topic stay in the new cluster after an undo.
+    pub(super) fn only_rebuild(self) -> Option<Self> {
+        Some(Self { lost_end: Some(self.lost_end?), ..Self::new(&self.topic, self.created_ms) })
+    }
+
     /// By the old cluster's name. A record that this release cannot read proves nothing.
     pub(super) fn all_in(properties: &Value) -> BTreeMap<String, Self> {
         let parse = |(key, value): (&String, &Value)| {

@@ -220,7 +220,9 @@ impl Custody {
         if after.forth == self.forth {
             return after;
         }
-        after.forth.take_if(|it| it.moves.is_empty() && it.switch.is_none());
+        if let Some(record) = after.forth.take_if(|it| it.moves.is_empty() && it.switch.is_none()) {
+            after.forth = record.only_rebuild();
+        }
         after.with_returns()
     }
 

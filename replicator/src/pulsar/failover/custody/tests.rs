@@ -155,3 +155,13 @@ fn late_copies_of_a_rebuilt_source_are_handed_over_without_a_position() {
         assert_eq!(after.forth.unwrap().handed_over("last"), ORIGIN);
     }
 }
+
+#[test]
+fn undo_of_a_drill_keeps_only_the_end_of_the_lost_copies() {
+    let end = georepl_cursor::Place { ledger: LedgerId(8), entries: 10 };
+    let rebuilt = Arrival::new("t", 0).of_rebuilt("t", 9, end);
+    for (before, after) in [(Arrival::new("t", 9), None), (rebuilt.clone(), Some(rebuilt))] {
+        let drill = run(Command::Failover, &Custody { forth: Some(before), back: None }, 1_000);
+        assert_eq!(run(Command::Undo, &drill, 2_000).forth, after);
+    }
+}
