@@ -12,6 +12,7 @@ use crate::message::{Facts, Frame};
 use crate::partition::{partition_of, root};
 use crate::pulsar::client::admin::permitted;
 use crate::pulsar::client::ledgers::{ORIGIN, id_or_earliest, place_after};
+use crate::pulsar::failover::succession::lost_end;
 use crate::pulsar::read::subscription::Subscriber;
 use crate::pulsar::read::tail::Tail;
 use crate::pulsar::read::trims::with_trims;
@@ -170,6 +171,12 @@ impl PulsarRemote {
         if !self.has_topic(&source.topic).await? {
             return Ok(stream::empty().boxed());
         }
+        // A rebuilt source reuses positions, so the copies of its lost topic would pass for wrong ones. Reading needs no
+        // admin API, and a comparison without the record can only find more differences.
+        let from = match from {
+            ORIGIN => lost_end(self, source).await.ok().flatten().unwrap_or(ORIGIN),
+            later => later,
+        };
         let reader = match self.reader_from(&source.topic, from).await {
             // A partition is created on first use.
             Err(error) if error.is(ServerError::TopicNotFound) => {

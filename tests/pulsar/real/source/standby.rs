@@ -119,6 +119,22 @@ fn ready_standby_delivers_what_the_primary_would() {
 
 #[test]
 #[ignore = "slow: .ci/full servers"]
+fn standby_of_a_rebuilt_primary_passes_comparisons_and_a_drill() {
+    let (clusters, seed) = (&with_tokens("4.2.4", "4.2.4", "--heap 512"), georepl_tests::seed());
+    let tenants = vec![Tenant::new(clusters, seed)];
+    let mut history =
+        History { clusters, rng: Rng::with_seed(seed), tenants, failed: Vec::new(), primary: 0 };
+    history.each(Tenant::age_the_primary);
+    history.disaster(true);
+    history.primary = 0;
+    history.each(Tenant::switch_back);
+    history.each(Tenant::drill);
+    history.disaster(false);
+    assert_eq!(history.failed, [0; 0], "these seeds have failed");
+}
+
+#[test]
+#[ignore = "slow: .ci/full servers"]
 fn ready_standby_delivers_what_the_primary_would_in_50_histories_on_4_0() {
     play_seeds("4.0.7", 50, 3);
 }

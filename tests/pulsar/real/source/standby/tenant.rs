@@ -222,6 +222,34 @@ impl<'a> Tenant<'a> {
         self.require_unprocessed();
     }
 
+    /// Uses up ledger IDs in the primary, as years of traffic would. A rebuilt cluster then has lower ones.
+    pub(super) fn age_the_primary(&mut self) {
+        for index in 0..40 {
+            let (home, namespace) = (self.home(), &self.route.namespace);
+            let topic = format!("persistent://{namespace}/orders-partition-0");
+            self.java(format!("admin {home} subscribe {topic} old{index}"));
+            let subscription = format!("{}/subscription/old{index}", topic.replace("://", "/"));
+            self.set(self.primary, &subscription, "DELETE  null");
+        }
+    }
+
+    /// The runbook's drill. Nothing uses the standby, so it must stay ready without a repair.
+    pub(super) fn drill(&mut self) {
+        let config = format!("--config {}.toml", self.home());
+        self.await_readiness();
+        let comparisons = [
+            format!("georepl cutover {config} --rehearse --full"),
+            format!("georepl verify {config}"),
+        ];
+        comparisons.iter().for_each(|command| self.must(command));
+        self.must(&format!("georepl failover {config} --yes"));
+        self.must(&format!("georepl cutover {config} --undo"));
+        self.stop_daemon(self.primary);
+        self.start_daemon(self.primary);
+        self.until("a ready standby", |tenant| tenant.ask().is_ready);
+        comparisons.iter().for_each(|command| self.must(command));
+    }
+
     fn create_topics(&mut self) {
         let (topic, space) =
             (format!("persistent://{}/orders", self.route.namespace), self.route.space());
