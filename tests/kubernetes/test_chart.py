@@ -35,6 +35,7 @@ def test_three_values_suffice_and_the_version_is_the_workspaces(helm, render):
         ({"serviceAccount": {"name": "a"}, "serviceAccountName": "b"}, "set only one"),
         ({"image": {"digest": "0a" * 32}}, "digest"),
         ({"extraEnv": [{"name": "GEOREPL_MATCH", "value": "*"}]}, "GEOREPL_MATCH, which the chart sets"),
+        ({"extraVolumes": [{"name": "tmp", "emptyDir": {}}]}, "extraVolumes has tmp"),
         ({"extraEnv": [{"name": "TOKIO_WORKER_THREADS", "value": 2}]}, "extraEnv"),
         ({"source": {"address": "pulsar://w?admin=http://w&token=env:JWT#west"}}, "extraEnv lacks"),
         ({"match": []}, "match needs"),

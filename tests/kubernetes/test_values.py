@@ -1,5 +1,7 @@
 """The values that Helm charts usually have."""
 
+import re
+
 import pytest
 from chart import MONITORED, config_of, container_of, pod_of
 
@@ -55,6 +57,13 @@ def test_digest_replaces_the_tag(render):
     digest = "sha256:" + "0a" * 32
     image = {"repository": "registry.example:5000/georepl", "tag": "1", "digest": digest}
     assert container_of(render({"image": image}))["image"] == f"registry.example:5000/georepl@{digest}"
+
+
+def test_namespace_override_moves_every_object_and_alert(render):
+    objects = render({**MONITORED, "namespaceOverride": "brokers"})
+    assert {manifest["metadata"]["namespace"] for manifest in objects.values()} == {"brokers"}
+    selectors = re.findall(r'namespace="(\w+)"', str(objects["PrometheusRule"]))
+    assert set(selectors) == {"brokers"}
 
 
 def test_extra_variables_follow_the_charts_own(render):

@@ -56,6 +56,8 @@ shards: 1
 nameOverride: ""
 # Replaces the objects' whole name, which is RELEASE-georepl by default.
 fullnameOverride: ""
+# Replaces the release's namespace in all objects. The Secrets that the values name must be there too.
+namespaceOverride: ""
 
 image:
   repository: georepl

@@ -38,6 +38,10 @@ A StatefulSet's name has at most 52 characters, because a label value repeats th
 {{- end -}}
 {{- end -}}
 
+{{- define "georepl.namespace" -}}
+{{- .Values.namespaceOverride | default .Release.Namespace -}}
+{{- end -}}
+
 {{/*
 The application's name: nameOverride, the alias, or georepl. Helm puts an alias in .Chart.Name.
 Chart 0.1.4 used georepl under an alias too. Such a StatefulSet keeps that name, because its selector is immutable.
@@ -46,7 +50,7 @@ Chart 0.1.4 used georepl under an alias too. Such a StatefulSet keeps that name,
 {{- $application := .Values.nameOverride | default .Chart.Name -}}
 {{- if and (not .Values.nameOverride) (ne .Chart.Name "georepl") -}}
   {{- $name := include "georepl.nameFor" (dict "root" . "application" "georepl") -}}
-  {{- $labels := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "metadata" "labels" dict -}}
+  {{- $labels := lookup "apps/v1" "StatefulSet" (include "georepl.namespace" .) $name | dig "metadata" "labels" dict -}}
   {{- if and
     (eq (get $labels "app.kubernetes.io/name") "georepl")
     (eq (get $labels "app.kubernetes.io/instance") .Release.Name)
@@ -94,7 +98,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | 
 {{/* An object's metadata. Takes the root, and optionally the object's `name`, `labels` and `annotations`. */}}
 {{- define "georepl.metadata" -}}
 name: {{ .name | default (include "georepl.name" .root) | quote }}
-namespace: {{ .root.Release.Namespace | quote }}
+namespace: {{ include "georepl.namespace" .root | quote }}
 labels: {{- include "georepl.labels" . | nindent 2 }}
 {{- if or .root.Values.commonAnnotations .annotations }}
 annotations: {{- include "georepl.merged" (list .root.Values.commonAnnotations .annotations) | nindent 2 }}

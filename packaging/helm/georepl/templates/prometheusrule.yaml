@@ -3,8 +3,9 @@
 {{- /* files/alerts.yml is a copy of examples/deploy/alerts.yml. A symbolic link would break in a copy of the chart. */}}
 {{- $file := .Files.Get "files/alerts.yml" | required "files/alerts.yml is missing; copy the whole directory of the chart" }}
 {{- $rules := (first (fromYaml $file).groups).rules }}
-{{- $scope := printf "namespace=%q, service=%q" .Release.Namespace $name }}
-{{- $labels := dict "namespace" .Release.Namespace "service" $name }}
+{{- $namespace := include "georepl.namespace" . }}
+{{- $scope := printf "namespace=%q, service=%q" $namespace $name }}
+{{- $labels := dict "namespace" $namespace "service" $name }}
 {{- /* Each selector gets this release's pods, and each alert its name. */}}
 {{- range $rules }}
   {{- $expr := regexReplaceAll `\b(georepl_\w+|up)\{` .expr (printf "${1}{%s, " $scope) }}
@@ -28,5 +29,5 @@ spec:
           for: 2m
           labels: {{ merge (dict "severity" "critical") $labels | toJson }}
           annotations:
-            summary: "Prometheus has the metrics of only {{ "{{ $value }}" }} of the {{ int .Values.shards }} pods of {{ .Release.Namespace }}/{{ $name }}."
+            summary: "Prometheus has the metrics of only {{ "{{ $value }}" }} of the {{ int .Values.shards }} pods of {{ $namespace }}/{{ $name }}."
 {{- end }}

@@ -98,4 +98,9 @@ spec:
               {{- end }}
         - name: tmp
           emptyDir: {medium: Memory, sizeLimit: 1Mi}
-        {{- with .Values.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
+        {{- range .Values.extraVolumes }}
+        {{- if has .name (list "config" "tmp") }}
+          {{- fail (printf "extraVolumes has %s, which is the name of one of the chart's own volumes; rename it" .name) }}
+        {{- end }}
+        {{- list . | toYaml | nindent 8 }}
+        {{- end }}
