@@ -211,14 +211,13 @@ impl RegionBuilder {
                     missing,
                 });
             }
-            let region = Region {
-                missing,
-                ..Region::embedded(name, self.settings, store, Tenure::Directory(disk))
-            };
             // Every backup needs the ID, or its restore looks like another region of this name. A region on a full
             // disk still opens, and its first replication reports the failure.
-            let _ = region.instance().await;
-            Ok(region)
+            let _ = super::instance::load_or_create(&store).await;
+            Ok(Region {
+                missing,
+                ..Region::embedded(name, self.settings, store, Tenure::Directory(disk))
+            })
         })
     }
 
