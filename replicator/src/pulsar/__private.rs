@@ -15,6 +15,7 @@ pub use super::client::admin::{Reading, Readings};
 pub use super::failover::activity::Activity;
 pub use super::failover::batches::Applications;
 pub use super::failover::compaction::{Tables, Unshared};
+use super::failover::copy_reader::comparable_copies;
 pub use super::failover::custody::Stage;
 use super::failover::machine::{Ledgers, Machine as SyncMachine};
 pub use super::failover::moves::Doubt;
@@ -97,7 +98,7 @@ pub async fn scan_from(
     remote.scan_from(topic, from).await
 }
 
-/// As [`PulsarRemote::copies_from`]. It opens no reader if the `tail` has them.
+/// As [`PulsarRemote::copies_from`], without the copies of a lost topic. It opens no reader if the `tail` has them.
 pub async fn copies_from(
     remote: &PulsarRemote,
     source: &Source,
@@ -106,7 +107,7 @@ pub async fn copies_from(
 ) -> Result<Scan<Copied>, VerifyError> {
     match remote.copies_in(tail, source, from) {
         Some(copies) => Ok(copies),
-        None => remote.copies_from(source, from).await,
+        None => comparable_copies(remote, source, from).await,
     }
 }
 

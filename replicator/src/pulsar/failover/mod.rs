@@ -15,6 +15,7 @@ mod origin;
 pub(super) mod workload;
 
 mod advance;
+pub(super) mod copy_reader;
 pub(super) mod custody;
 mod usage;
 

@@ -3,18 +3,14 @@
 //! The new primary has the old one's messages only as copies. A standby that lacked those would lack the backlogs and
 //! the tables from before the failover.
 
-use georepl_cursor::Place;
-
 use super::arrival::Arrival;
 use super::custody::recorded_switch;
 use super::records::Records;
 use super::standby::{TAIL_ENTRIES, newest_copy};
 use super::subscriptions::Positions;
-use super::topic::Topic;
 use crate::message::Facts;
-use crate::pulsar::client::admin::{AdminError, listed_clusters, namespace_path};
+use crate::pulsar::client::admin::{listed_clusters, namespace_path};
 use crate::pulsar::{PulsarError, PulsarRemote};
-use crate::session::Source;
 use crate::verify::Provenance;
 
 impl Records {
@@ -81,15 +77,6 @@ impl Records {
         let rebuilt = record.clone().of_rebuilt(&self.source.name, created_ms, ledgers.end());
         Ok(self.replace(Some(&record), &rebuilt).await?)
     }
-}
-
-/// The end of the remote's copies of a topic that the source has lost before it was rebuilt.
-pub(crate) async fn lost_end(
-    remote: &PulsarRemote,
-    source: &Source,
-) -> Result<Option<Place>, AdminError> {
-    let record = Topic::at_remote(remote, &source.topic).arrival(&source.cluster).await?;
-    Ok(record.and_then(|record| Some(record.lost_end?.place())))
 }
 
 /// When the applications have failed over to the source from a cluster, unless they have moved back.

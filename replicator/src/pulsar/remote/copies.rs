@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt, stream};
 use georepl_cursor::{Place, Position};
 use parking_lot::Mutex;
@@ -12,7 +11,6 @@ use crate::message::{Facts, Frame};
 use crate::partition::{partition_of, root};
 use crate::pulsar::client::admin::permitted;
 use crate::pulsar::client::ledgers::{ORIGIN, id_or_earliest, place_after};
-use crate::pulsar::failover::succession::lost_end;
 use crate::pulsar::read::subscription::Subscriber;
 use crate::pulsar::read::tail::Tail;
 use crate::pulsar::read::trims::with_trims;
@@ -20,9 +18,7 @@ use crate::pulsar::wire::{MessageId, ServerError};
 use crate::pulsar::{PulsarError, PulsarRemote, Reader};
 use crate::session::Source;
 use crate::text_cause::TextCause;
-use crate::verify::{
-    self, Copied, CopyReader, Digest, Item, Provenance, Scan, Stored, VerifyError,
-};
+use crate::verify::{self, Copied, Digest, Item, Provenance, Scan, Stored, VerifyError};
 
 /// The length of a [tail](PulsarRemote::tail).
 const TAIL_ENTRIES: i64 = 16;
@@ -51,7 +47,7 @@ Some(there) if there != partitions => found.push(format!(
         Ok(found)
     }
 
-    /// One of the [differences](CopyReader::differences).
+    /// One of the [differences](verify::CopyReader::differences).
     #[doc(hidden)]
     pub const NO_TOPIC: &str = TextCause::NoRemoteTopic.wording();
 
@@ -145,7 +141,7 @@ Some(there) if there != partitions => found.push(format!(
 }
 
 impl PulsarRemote {
-    /// Makes the next [`differences`](CopyReader::differences) also check the schema versions of an earlier scan.
+    /// Makes the next [`differences`](verify::CopyReader::differences) also check the schema versions of an earlier scan.
     /// Returns those of both scans, each with one of its entries.
     #[doc(hidden)]
     pub fn add_scanned_schemas(
@@ -161,7 +157,7 @@ impl PulsarRemote {
         scanned.clone()
     }
 
-    /// The [copies](CopyReader::copies) after a place in this cluster's topic.
+    /// The [copies](verify::CopyReader::copies) after a place in this cluster's topic.
     #[doc(hidden)]
     pub async fn copies_from(
         &self,
@@ -171,12 +167,6 @@ impl PulsarRemote {
         if !self.has_topic(&source.topic).await? {
             return Ok(stream::empty().boxed());
         }
-        // A rebuilt source reuses positions, so the copies of its lost topic would pass for wrong ones. Reading needs no
-        // admin API, and a comparison without the record can only find more differences.
-        let from = match from {
-            ORIGIN => lost_end(self, source).await.ok().flatten().unwrap_or(ORIGIN),
-            later => later,
-        };
         let reader = match self.reader_from(&source.topic, from).await {
             // A partition is created on first use.
             Err(error) if error.is(ServerError::TopicNotFound) => {
@@ -211,13 +201,9 @@ impl PulsarRemote {
     }
 }
 
-#[async_trait]
-impl CopyReader for PulsarRemote {
-    async fn copies(&self, source: &Source) -> Result<Scan<Copied>, VerifyError> {
-        self.copies_from(source, ORIGIN).await
-    }
-
-    async fn unplaced(&self, source: &Source) -> Result<Vec<Digest>, VerifyError> {
+impl PulsarRemote {
+    /// For [`CopyReader::unplaced`](verify::CopyReader::unplaced).
+    pub(crate) async fn read_unplaced(&self, source: &Source) -> Result<Vec<Digest>, VerifyError> {
         let mut found = VecDeque::new();
         // The comparison reports a topic that is missing.
         if !self.has_topic(&source.topic).await? {
@@ -241,10 +227,6 @@ impl CopyReader for PulsarRemote {
             }
         }
         Ok(found.into())
-    }
-
-    async fn differences(&self, topic: &str, partitions: u32) -> Result<Vec<String>, VerifyError> {
-        self.compare_metadata(topic, partitions, false).await
     }
 }
 
