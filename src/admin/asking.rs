@@ -71,7 +71,7 @@ impl Admin {
 
     /// There is no answer if this process knows no way to the remote.
     pub(super) async fn ask(&self, remote: &str, topics: &[String]) -> Answers {
-        let own = self.remote.as_deref().filter(|it| it.name() == remote).cloned();
+        let own = self.remote.as_deref().filter(|own| own.name() == remote).cloned();
         let remote = own.or_else(|| self.manager.watches().last_used(remote));
         let Some(remote) = remote.filter(|_| !self.source().is_pulsar()) else {
             return BTreeMap::new();

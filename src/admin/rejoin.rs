@@ -75,7 +75,7 @@ impl Admin {
     /// Continues the replications to `remote` after this source was restored from a backup. It covers these topics,
     /// or all if none is given.
     ///
-    /// It compares each topic of which the remote knows a later state with its copy, and seeks past the last entry
+    /// A rejoin compares each topic of which the remote knows a later state with its copy, and seeks past the last entry
     /// that the remote has. Entries that were published since the restore are sent. A region's topics that only the
     /// remote has continue when they are created again. `reader` reads the same cluster as `remote`, without a mapping.
     ///

@@ -264,7 +264,7 @@ async fn execute(
         }
         Command::Rejoin { remote, to, map, topics, run, consent } => {
             let rejoin =
-                watermarks::rejoin((owner, admin), &remote, (to, map), &topics, run.mode(consent));
+                watermarks::rejoin((owner, admin), &remote, to, map, &topics, run.mode(consent));
             report(with_progress(outbox, progress.subscribe(), Value::clone, rejoin.boxed()).await?)
         }
         Command::Pause { remote, topics, paused } => {

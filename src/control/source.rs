@@ -51,7 +51,7 @@ pub(super) fn admit(admin: &Admin, command: &Command) -> Result<(), Error> {
     }
 }
 
-/// It also has the `configured` topics that no daemon has started to replicate.
+/// The report also has the `configured` topics that no daemon has started to replicate.
 pub(super) async fn why(
     admin: &Admin,
     topics: &[String],

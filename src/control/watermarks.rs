@@ -46,7 +46,8 @@ pub(super) async fn asking<T, F: Future<Output = Result<T, Error>>>(
 pub(super) async fn rejoin(
     (owner, admin): (&Owner, &Admin),
     remote: &str,
-    (given, map): (Option<config::Remote>, Renames),
+    given: Option<config::Remote>,
+    map: Renames,
     topics: &[String],
     mode: Mode,
 ) -> Result<Rejoin, Error> {

@@ -1,6 +1,6 @@
 //! A conflict: the remote knows a later state of the source than the source has.
 //!
-//! That happens when the source is restored from a backup. Suppose that the backup has 100 entries, of which 50 were
+//! A conflict arises when the source is restored from a backup. Suppose that the backup has 100 entries, of which 50 were
 //! acknowledged, and the remote has 110. A seek past entry 100 must record that the remote has the entries 51 to 100.
 //! Otherwise the remote can lose them later, and still agree with the cursor.
 

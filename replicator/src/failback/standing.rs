@@ -40,7 +40,7 @@ pub enum Standing {
     Lost,
     /// One side was restored from another region. Only a handshake can adapt the cursor.
     Restored,
-    /// It knows a later state of the source, as after a restore of the source from a backup.
+    /// The remote knows a later state of the source, as after a restore of the source from a backup.
     Ahead,
 }
 

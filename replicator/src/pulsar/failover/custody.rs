@@ -220,7 +220,9 @@ impl Custody {
         if after.forth == self.forth {
             return after;
         }
-        if let Some(record) = after.forth.take_if(|it| it.moves.is_empty() && it.switch.is_none()) {
+        let has_no_moves =
+            |record: &mut Arrival| record.moves.is_empty() && record.switch.is_none();
+        if let Some(record) = after.forth.take_if(has_no_moves) {
             after.forth = record.only_rebuild();
         }
         after.with_returns()
