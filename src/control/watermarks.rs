@@ -78,7 +78,11 @@ async fn with_stored_mapping(
     mut map: Renames,
 ) -> Result<NameMap, Error> {
     let topics = admin.clone().matching([]).topics().await?;
-    let Recalled { repeated, reversed, .. } = recall(admin, remote, &map.parse()?, &topics).await;
+    let Recalled { repeated, reversed, warning, .. } =
+        recall(admin, remote, &map.parse()?, &topics).await;
+    if let Some(cause) = warning {
+        return Err(Error::new(ErrorKind::Unreachable, cause));
+    }
     map.0.extend(repeated.iter().chain(&reversed).map(Rename::to_string));
     map.parse()
 }
