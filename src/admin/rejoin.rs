@@ -116,7 +116,9 @@ impl Admin {
         report.only_at_remote = only_at_remote
             .as_ref()
             .map(|found| found.iter().map(|(topic, _)| topic.to_string()).collect());
-        let conflicts = self.sort_topics(&mut report, topics, &answers).await?;
+        let lacking = only_at_remote.iter().flatten().map(|(name, _)| remote.names.revert(name));
+        let lacking = Vec::from_iter(lacking);
+        let conflicts = self.sort_topics(&mut report, topics, &lacking, &answers).await?;
 
         if mode == Mode::Guarded && !conflicts.is_empty() {
             self.rejoin_each(&mut report, &conflicts, reader, Mode::DryRun).await;
@@ -172,6 +174,7 @@ impl Admin {
         &self,
         report: &mut Rejoin,
         named: &[String],
+        only_at_remote: &[String],
         answers: &'a Answers,
     ) -> Result<Vec<(&'a str, &'a Checked)>, Error> {
         let selected = match named {
@@ -179,7 +182,7 @@ impl Admin {
             named => self.partitions_of(named).await?,
         };
         let (remote, mut conflicts) = (&*report.remote, Vec::new());
-        for topic in &selected {
+        for topic in selected.iter().filter(|topic| !only_at_remote.contains(topic)) {
             let cause = match answers.get_key_value(topic) {
                 Some((topic, Ok(Some(checked)))) => match checked.comparison.standing {
                     Standing::Ahead => {
