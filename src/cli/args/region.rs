@@ -325,11 +325,11 @@ Examples:
     },
     /// Continue replicating after the source was restored from a backup.
     ///
-    /// It compares each topic with its copy at the remote, and seeks past the last entry that the remote has. Messages
-    /// that were published since the restore are sent, so the producers may already be running. A topic that only the
-    /// remote has continues when it is created again. The source does not get its lost messages back.
+    /// The command compares each topic with its copy at the remote, and seeks past the last entry that the remote has.
+    /// Messages that were published since the restore are sent, so the producers may already be running. A topic that
+    /// only the remote has continues when it is created again. The source does not get its lost messages back.
     ///
-    /// A daemon then continues; without one, run replicate afterwards. It exits with 1 if it cannot continue a topic.
+    /// A daemon then continues; without one, run replicate afterwards. The exit code is 1 if a topic cannot continue.
     #[command(after_help = "\
 Examples:
   georepl rejoin --region data/west --remote east --dry-run
