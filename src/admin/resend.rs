@@ -20,7 +20,8 @@ impl Admin {
     /// first entry that the remote has lost. The report has those entries as its `backlog`, and names the topics that
     /// keep a hole. After finding a loss, it also asks about the topics that were not selected.
     ///
-    /// It asks the [`Remote`] that the manager has last replicated to under this name, so keep that value.
+    /// The question goes to the [`Remote`](crate::manager::Remote) that the manager has last replicated to under this
+    /// name, so keep that value.
     /// A topic that it cannot ask about is among the report's `failed`. Without such a remote, it still
     /// resends the losses that the cursors have stored.
     ///
@@ -28,7 +29,8 @@ impl Admin {
     /// among the `failed` instead if it has anything that the source lacks, or if an application has used it.
     ///
     /// # Errors
-    /// [`Unconfirmed`](crate::ErrorKind::Unconfirmed) if there is anything to resend, or as for [`pause_remote`](Self::pause_remote).
+    /// [`Unconfirmed`](crate::ErrorKind::Unconfirmed) if there is anything to resend, or as for
+    /// [`pause_remote`](Self::pause_remote).
     pub async fn resend(
         &self,
         remote: &str,

@@ -199,8 +199,9 @@ impl Admin {
                 Some(Ok(found)) => {
                     self.hold_loss((topic, remote), &found).await?;
                     state.progress = found.comparison.progress;
-                    let is_ahead = found.comparison.standing == Standing::Ahead && !self.source().is_pulsar();
- if is_ahead && !has_conflict(&cursor.progress) {
+                    let is_ahead =
+                        found.comparison.standing == Standing::Ahead && !self.source().is_pulsar();
+                    if is_ahead && !has_conflict(&cursor.progress) {
                         report.problems.extend(describe_standing(Standing::Ahead, remote));
                         self.manager.watches().suspect(remote);
                     }

@@ -302,7 +302,8 @@ impl File {
         Ok(())
     }
 
-    /// Adds each remote's plan, the addresses of the Pulsar remotes, and for a command that `judges` standbys, those among them.
+    /// Adds each remote's plan, and the addresses of the Pulsar remotes. For a command that `judges` standbys, it also
+    /// adds the standbys among those remotes.
     fn supply_remotes(&self, judges: bool, flags: &mut Flags) -> Result<(), Error> {
         let named = flags.remote_name().filter(|_| judges);
         if let Some((at, name)) = &named {
