@@ -34,6 +34,8 @@ struct World {
     backed_up: BTreeMap<&'static str, u64>,
     /// The messages that their origin has lost in a restore.
     lost: BTreeSet<String>,
+    /// Those of them that were lost before the last restore.
+    lost_earlier: BTreeSet<String>,
     /// The messages that an operator has skipped.
     skipped: BTreeSet<String>,
     /// Those of them that their origin's backup still has to send.
@@ -66,6 +68,7 @@ async fn live_through(first: u64, histories: u64) {
             }
             world.traffic().await;
             world.traffic().await;
+            world.lost_earlier.clone_from(&world.lost);
             let restored = [&[WEST][..], &[WEST], &[EAST], &[WEST, EAST]];
             for name in world.random.choice(restored).unwrap() {
                 world.restore(name).await;
@@ -103,6 +106,7 @@ impl World {
             published: 0,
             backed_up: BTreeMap::new(),
             lost: BTreeSet::new(),
+            lost_earlier: BTreeSet::new(),
             skipped: BTreeSet::new(),
             skipped_since_backup: BTreeSet::new(),
             sought: BTreeSet::new(),
@@ -320,8 +324,12 @@ impl World {
                 lacking.iter().filter(|message| self.skipped_since_backup.contains(*message));
             assert_eq!((found.lost, found.may_repeat), (lost.count() as u64, 0), "{lacking:?}");
             let copies = self.own(to, from, &found.topic).await;
-            let only_there = copies.iter().filter(|copy| self.lost.contains(*copy)).count() as u64;
-            assert!(found.only_at_remote <= only_there, "{found:?}: {copies:?}");
+            let among = |lost: &BTreeSet<String>| {
+                copies.iter().filter(|copy| lost.contains(*copy)).count() as u64
+            };
+            // The backup may be older than the rejoin that has counted the earlier ones.
+            let only_there = among(&self.lost) - among(&self.lost_earlier)..=among(&self.lost);
+            assert!(only_there.contains(&found.only_at_remote), "{found:?}: {copies:?}");
         }
         done
     }
@@ -339,9 +347,14 @@ impl World {
                 );
                 let admin = self.admin(link);
                 let report = admin.verify(&topic, to, &*self.regions[to], || ()).await.unwrap();
-                let is_exact =
-                    report.faults() == lacking.len() as u64 && report.problems.is_empty();
-                assert!(is_exact || self.sought.contains(&topic), "{from}, {topic}: {report:?}");
+                let is_sought = self.sought.contains(&topic);
+                let unexpected =
+                    copies.iter().filter(|copy| is_sought && self.lost.contains(*copy));
+                let faults = lacking.len()..=lacking.len() + unexpected.count();
+                assert!(
+                    faults.contains(&(report.faults() as usize)) && report.problems.is_empty(),
+                    "{from}, {topic}: {faults:?}, {report:?}"
+                );
             }
         }
     }
