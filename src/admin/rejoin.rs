@@ -178,7 +178,7 @@ impl Admin {
         answers: &'a Answers,
     ) -> Result<Vec<(&'a str, &'a Checked)>, Error> {
         let selected = match named {
-            [] => self.topics().await?,
+            [] => self.select(answers.keys().chain(only_at_remote).cloned().collect())?,
             named => self.partitions_of(named).await?,
         };
         let (remote, mut conflicts) = (&*report.remote, Vec::new());

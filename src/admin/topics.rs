@@ -44,9 +44,14 @@ impl Admin {
         if self.patterns.is_empty() {
             return self.unless_stalled(self.manager.topics()).await;
         }
-        let mut topics =
-            self.unless_stalled(self.source().topics(&self.patterns, &|_| false)).await?;
-        topics.retain(|topic| self.patterns.iter().any(|it| it.matches(topic)));
+        self.select(self.unless_stalled(self.source().topics(&self.patterns, &|_| false)).await?)
+    }
+
+    /// The topics that a pattern matches, or all if there is no pattern. Fails for a pattern that matches none.
+    pub(super) fn select(&self, mut topics: Vec<String>) -> Result<Vec<String>, Error> {
+        let is_selected =
+            |topic: &String| self.patterns.iter().any(|pattern| pattern.matches(topic));
+        topics.retain(|topic| self.patterns.is_empty() || is_selected(topic));
         let mut required =
             self.patterns.iter().filter(|pattern| topics.is_empty() || !pattern.may_match_nothing);
         match required.find(|it| !topics.iter().any(|topic| it.matches(topic))) {

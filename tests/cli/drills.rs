@@ -233,8 +233,11 @@ fn rejoin_is_guarded_and_names_the_topic_that_keeps_a_hole() {
     assert!(regions.run("verify --from west --to east", 1).contains("georepl rejoin"));
 
     regions.run("rejoin --region west --remote east", 4);
-    let named = regions.run("rejoin --region west --remote east payments --dry-run", 0);
-    assert!(named.contains("payments: only east has") && !named.contains("never"), "{named}");
+    for selection in ["payments", "--match pay*"] {
+        let said =
+            regions.run(&format!("rejoin --region west --remote east {selection} --dry-run"), 0);
+        assert!(said.contains("payments: only east has") && !said.contains("never"), "{said}");
+    }
     let said = regions.run("rejoin --region west --remote east --yes", 0);
     for part in
         ["has lost 5 entries", "orders: keeps a hole of 2 entries", "payments: only east has"]
