@@ -21,7 +21,8 @@
 //!    broker may still have been writing old sends, so the topic is read back once more.
 //! 3. An entry that the remote is known to have is not sent again.
 //! 4. An entry is sent under a repair producer name, which has its own highest sequence ID, if the
-//!    remote has a later entry, or if the broker called it a duplicate and it was not found.
+//!    remote has a later entry or another one at its position, or if the broker called it a
+//!    duplicate and it was not found.
 //! 5. If an entry is likely to be refused, or must not be overtaken, nothing is sent after it until
 //!    it has a response.
 //! 6. A session sends nothing after its first failure. Its receipts count until the next session
@@ -409,15 +410,18 @@ impl Machine {
         Search::Behind { anchor: self.anchor, confirmed }
     }
 
-    /// Whether the entry is held. Leaves only what lies behind it.
+    /// Whether the entry is held. Leaves only the copies for which the broker would call it a duplicate: those of later
+    /// entries, and that of another entry at its position, as after a restore of the source.
     fn take_held(&mut self, entry: &Entry) -> bool {
-        while let Some(first) = self.held.first_entry().filter(|at| *at.key() <= entry.position) {
-            if first.remove_entry() == (entry.position, entry.checksum) {
-                self.denied.take_if(|(at, _)| *at <= entry.position);
-                return true;
-            }
+        while let Some(first) = self.held.first_entry().filter(|at| *at.key() < entry.position) {
+            first.remove();
         }
-        false
+        let is_held = self.held.first_key_value() == Some((&entry.position, &entry.checksum));
+        if is_held {
+            self.held.pop_first();
+            self.denied.take_if(|(at, _)| *at <= entry.position);
+        }
+        is_held
     }
 
     fn identity_for(&mut self, position: Position) -> Identity {

@@ -267,6 +267,18 @@ fn marks_that_an_earlier_source_has_left_swallow_nothing() {
     }
 }
 
+#[test]
+fn entries_that_reuse_the_positions_of_lost_ones_arrive_in_order() {
+    for last_lost in 0..ENTRIES {
+        let marks = [(Identity::Regular, last_lost)].into();
+        let mut world = World { marks, faults: 0, ..World::new(USUAL) };
+        let lost = (0..=last_lost).map(|number| (id(number as usize), (at(number), 9)));
+        world.machine.read_back(Found { copies: lost.collect(), end: None, is_whole: true });
+        let seen = world.explore();
+        assert!(seen.iter().all(|world| world.log.is_sorted()), "{last_lost}");
+    }
+}
+
 /// A machine whose first entry, of 100 bytes, is stored.
 fn under_way() -> Machine {
     let mut machine = Machine::new(Order::Pipelined, FIRST);
@@ -340,7 +352,7 @@ fn copy_of_another_entry_or_of_an_earlier_incarnation_proves_nothing() {
         machine.offer(Some(at(0)), entry(1))
     };
     assert_eq!(verdict(1, &[(0, 1), (1, 1)]), Verdict::Answered);
-    assert_eq!(verdict(1, &[(0, 1), (1, 9)]), Verdict::Send(0));
+    assert_eq!(verdict(1, &[(0, 1), (1, 9)]), Verdict::Become(Identity::Repair(1)));
     assert_eq!(verdict(2, &[(0, 1), (1, 1), (3, 1), (2, 1)]), Verdict::Answered, "a repair");
     assert_eq!(verdict(2, &[(0, 1), (1, 1), (0, 1)]), Verdict::Send(0));
     assert_eq!(verdict(2, &[(0, 1), (1, 1), (0, 1), (1, 1)]), Verdict::Answered);
