@@ -71,7 +71,7 @@ impl fmt::Display for StopReason {
                 earlier
                     .iter()
                     .try_for_each(|held| write!(f, " of incarnation {}", held.incarnation))?;
-                write!(f, "; seek to the next entry that the remote should receive")
+                write!(f, "; {AFTER_RESTORE}")
             }
             Self::RemoteTerminated(message) => {
                 write!(
@@ -284,6 +284,8 @@ impl Reason {
     }
 }
 
+const AFTER_RESTORE: &str = "a rejoin or a seek has to choose where the replication continues";
+
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -297,13 +299,12 @@ impl fmt::Display for Reason {
             Self::RemoteAhead { watermark } => write!(
                 f,
                 "the source lost data: it cannot continue after {watermark}, the remote's last entry; \
-                 a rejoin or a seek has to choose where it continues"
+                 {AFTER_RESTORE}"
             ),
             Self::CursorBehind { watermark, last_published } => write!(
                 f,
                 "the cursor was restored to an older state: the remote has {}, the cursor has recorded {}, \
-                 and entries in between may have been skipped; restore the cursor, or seek to the next \
-                 entry that the remote should receive",
+                 and entries in between may have been skipped; {AFTER_RESTORE}",
                 up_to(watermark),
                 up_to(last_published),
             ),
@@ -529,9 +530,9 @@ mod tests {
             position: Position::new(LedgerId(7), EntryId(3)),
         };
         for (watermark, words) in [
-            (None, "and has nothing; seek"),
-            (Some(held(4)), "and has entries up to 7:3; seek"),
-            (Some(held(2)), "and has entries up to 7:3 of incarnation 2; seek"),
+            (None, "and has nothing; a rejoin"),
+            (Some(held(4)), "and has entries up to 7:3; a rejoin"),
+            (Some(held(2)), "and has entries up to 7:3 of incarnation 2; a rejoin"),
         ] {
             let stopped = StopReason::LaterIncarnation { newest, watermark }.to_string();
             assert!(

@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use georepl_cursor::{ManagedCursor, ManagedLedger, Offset, StartAt};
-use georepl_replicator::__private::Fallback;
+use georepl_replicator::__private::{Fallback, has_conflict};
 use georepl_replicator::metrics::ReplicationState;
 use georepl_replicator::{EmbeddedTopic, Reason, Replicator, failback};
 use parking_lot::Mutex;
@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use super::evidence::{Evidence, Known};
 use super::predecessor::{continue_removed, is_recreated, predecessor_found};
 use crate::error::{Error, ErrorKind};
-use crate::finding::Finding;
+use crate::finding::{Finding, Remedy};
 use crate::manager::assess::{self, mapped_elsewhere, paused};
 use crate::manager::attempt::options::{compare_options, refuse_forwardable};
 use crate::manager::attempt::recheck;
@@ -399,7 +399,9 @@ impl<'a> RegionAttempt<'a> {
                 (reason, Phase::Failed(Error::refusal(cause)), Next::Retry)
             }
             (Outcome::Crashed(cause), _) => {
-                (reason, Phase::Failed(Error::other(cause)), Next::Retry)
+                let rejoin = has_conflict(&cursor.progress()).then_some(Remedy::Rejoin);
+                let found = Finding::new("failed", cause).remedy(rejoin);
+                (reason, Phase::Failed(Error::other(cause).with_finding(found)), Next::Retry)
             }
             (Outcome::Parked { .. } | Outcome::RemoteIsEmpty, Err(error)) => {
                 (None, Phase::Failed(Error::other(error)), Next::Retry)

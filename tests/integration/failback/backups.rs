@@ -274,6 +274,10 @@ impl World {
         let (admin, ReplicationStatus { topic, why, .. }) = (self.admin(link), stuck);
         println!("why, {from} to {to}, {topic}: {why}");
         if why.contains("georepl rejoin") {
+            if self.random.bool() {
+                let failure = self.replicate(link, topic).await.unwrap();
+                assert!(failure.contains("georepl rejoin"), "{failure}");
+            }
             let lacks_nothing = self.lacking(link, topic).await.is_empty();
             if lacks_nothing && self.random.u8(..3) == 0 {
                 println!("{from} seeks to latest");
