@@ -89,10 +89,9 @@ impl Finding {
     /// Adds a second cause for the same subject.
     pub(crate) fn and(mut self, other: Self) -> Self {
         self.cause.variant = Some(format!("{}; {}", self.identity(), other.identity()));
-        // A stored stop is text, and may quote it already.
-        if !self.detail.contains(&other.detail) {
-            self.detail = format!("{}; {}", self.detail, other.detail);
-        }
+        // A stored stop is text, and may quote its first clauses already.
+        let new = other.detail.split("; ").skip_while(|clause| self.detail.contains(clause));
+        self.detail = Vec::from_iter([&*self.detail].into_iter().chain(new)).join("; ");
         self.remedies.extend(other.remedies);
         self.remedies.sort();
         self.remedies.dedup();

@@ -81,3 +81,14 @@ fn remedy_of_a_newer_process_does_not_fail_the_report() {
     let finding: Finding = serde_json::from_str(json).unwrap();
     assert_eq!(finding.remedies, [Remedy::Resume, Remedy::Unknown {}]);
 }
+
+#[test]
+fn combined_finding_does_not_repeat_the_clauses_that_a_stop_has_quoted() {
+    let stop = Finding::new("stopped", "it stopped: the remote lost data; fix that first");
+    let loss = Finding::new("loss", "the remote lost data; 5 entries cannot be resent");
+    let combined = stop.and(loss.clone()).and(loss).detail;
+    assert_eq!(
+        combined,
+        "it stopped: the remote lost data; fix that first; 5 entries cannot be resent"
+    );
+}
