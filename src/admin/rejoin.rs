@@ -1,19 +1,19 @@
 //! Continues the replications of a source that was restored from a backup.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use futures::{FutureExt, StreamExt, stream};
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use georepl_cursor::{Position, StartAt};
 use georepl_replicator::__private::{
     Continuation, ContinuationSearch, Received, Standing, has_conflict,
 };
-use georepl_replicator::Source;
-use georepl_replicator::verify::{CopyReader, VerifyError};
+use georepl_replicator::verify::{CopyReader, Item, VerifyError};
+use georepl_replicator::{EmbeddedTopic, Source};
 use serde::{Deserialize, Serialize};
 
-use super::asking::{Answers, describe_standing};
+use super::asking::{Answers, describe_others, describe_standing};
 use super::{Admin, text};
 use crate::error::{Error, ErrorKind};
 use crate::finding::counted;
@@ -24,6 +24,9 @@ use crate::source::{Link, Mode, Move};
 
 /// Each search holds a window of entries in memory.
 const CONCURRENT_SEARCHES: usize = 4;
+
+/// The source's topics that the remote has a watermark for, each with its name there.
+type Copied = BTreeMap<String, Arc<str>>;
 
 /// The effect of [`Admin::rejoin`], actual or predicted.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -40,6 +43,9 @@ pub struct Rejoin {
     pub unchanged: Vec<String>,
     /// The remote's topics that the source no longer has. `None` if the remote cannot list its topics.
     pub only_at_remote: Option<Vec<String>>,
+    /// The topics that the source has created again, and that replicate without a seek. Each has the number of its
+    /// earlier entries, which only the remote has. A topic that retention has trimmed since is left out.
+    pub recreated: BTreeMap<String, u64>,
     /// The topics that could not be continued or inspected, with the cause.
     pub failed: BTreeMap<String, String>,
     /// The topics outside the selection that also need an operator, with the cause.
@@ -112,13 +118,26 @@ impl Admin {
         if let Some(Err(error)) = answers.values().find(|answer| is_unreachable(answer)) {
             return Err(error.clone());
         }
-        let only_at_remote = self.find_topics_without_cursor(remote, &mut answers).await?;
+        let mut copied = BTreeMap::from_iter(answers.iter().filter_map(|(topic, answer)| {
+            let checked = answer.as_ref().ok()?.as_ref()?;
+            checked.received.watermark.map(|_| (topic.clone(), checked.remote_topic.clone()))
+        }));
+        let only_at_remote =
+            self.find_topics_without_cursor(remote, &mut answers, &mut copied).await?;
         report.only_at_remote = only_at_remote
             .as_ref()
             .map(|found| found.iter().map(|(topic, _)| topic.to_string()).collect());
         let lacking = only_at_remote.iter().flatten().map(|(name, _)| remote.names.revert(name));
         let lacking = Vec::from_iter(lacking);
-        let conflicts = self.sort_topics(&mut report, topics, &lacking, &answers).await?;
+        let mut selected = BTreeSet::from_iter(match topics {
+            [] => self.select(answers.keys().chain(&lacking).cloned().collect())?,
+            named => self.partitions_of(named).await?,
+        });
+        lacking.iter().for_each(|topic| _ = selected.remove(topic));
+        let conflicts = report.sort_topics(&selected, !topics.is_empty(), &answers, &copied);
+        conflicts.iter().for_each(|(topic, _)| _ = copied.remove(*topic));
+        copied.retain(|topic, _| selected.contains(topic) && !report.failed.contains_key(topic));
+        self.find_recreated(&mut report, &copied, reader).await;
 
         if mode == Mode::Guarded && !conflicts.is_empty() {
             self.rejoin_each(&mut report, &conflicts, reader, Mode::DryRun).await;
@@ -141,12 +160,13 @@ impl Admin {
         Ok(Rejoin { done: mode.applies(), ..report })
     }
 
-    /// A topic may have got its cursor after the backup. This adds the answers for those topics, and returns the
-    /// remote's topics that the source lacks.
+    /// A topic may have got its cursor after the backup. This adds those topics to `answers` and to `copied`, and
+    /// returns the remote's topics that the source lacks.
     async fn find_topics_without_cursor(
         &self,
         remote: &Remote,
         answers: &mut Answers,
+        copied: &mut Copied,
     ) -> Result<Option<Vec<(Arc<str>, Received)>>, Error> {
         let known = Vec::from_iter(answers.iter().filter_map(|(topic, answer)| match answer {
             Ok(checked) => checked.as_ref().map(|checked| checked.remote_topic.clone()),
@@ -161,6 +181,7 @@ impl Admin {
             match answers.get_mut(&topic) {
                 Some(answer @ Ok(None)) => {
                     let link = (&*topic, remote.name());
+                    copied.insert(topic.clone(), name.clone());
                     *answer = Checked::without_cursor(self.source(), link, name, received).await;
                 }
                 _ => only_at_remote.push((name, received)),
@@ -169,39 +190,49 @@ impl Admin {
         Ok(Some(only_at_remote))
     }
 
-    /// Returns the selected topics that have a conflict, and puts the others into the report.
-    async fn sort_topics<'a>(
-        &self,
-        report: &mut Rejoin,
-        named: &[String],
-        only_at_remote: &[String],
-        answers: &'a Answers,
-    ) -> Result<Vec<(&'a str, &'a Checked)>, Error> {
-        let selected = match named {
-            [] => self.select(answers.keys().chain(only_at_remote).cloned().collect())?,
-            named => self.partitions_of(named).await?,
-        };
-        let (remote, mut conflicts) = (&*report.remote, Vec::new());
-        for topic in selected.iter().filter(|topic| !only_at_remote.contains(topic)) {
-            let cause = match answers.get_key_value(topic) {
-                Some((topic, Ok(Some(checked)))) => match checked.comparison.standing {
-                    Standing::Ahead => {
-                        conflicts.push((&**topic, checked));
-                        continue;
-                    }
-                    standing => describe_standing(standing, remote),
-                },
-                Some((_, Err(error))) => Some(error.to_string()),
-                _ if named.is_empty() => continue,
-                _ => Some(crate::source::never_replicated(topic, remote).to_string()),
-            };
-            match cause {
-                Some(cause) => drop(report.failed.insert(topic.clone(), cause)),
-                None => report.unchanged.push(topic.clone()),
+    /// A recreated topic has no conflict if its ledger IDs are above the remote's watermark.
+    async fn find_recreated(&self, report: &mut Rejoin, topics: &Copied, reader: &dyn CopyReader) {
+        let counts = Vec::from_iter(
+            topics.iter().map(|(topic, name)| self.count_earlier_copies(topic, name, reader)),
+        );
+        let counts: Vec<_> = stream::iter(counts).buffered(CONCURRENT_SEARCHES).collect().await;
+        for (topic, count) in topics.keys().zip(counts) {
+            match count {
+                Ok(0) => {}
+                Ok(count) => drop(report.recreated.insert(topic.clone(), count)),
+                Err(error) => {
+                    report.unchanged.retain(|unchanged| unchanged != topic);
+                    report.failed.insert(topic.clone(), error.to_string());
+                }
             }
         }
-        report.unselected = super::asking::describe_others(answers, &selected, remote);
-        Ok(conflicts)
+    }
+
+    /// The remote's first copies, as far as they precede a topic that has never been trimmed.
+    async fn count_earlier_copies(
+        &self,
+        topic: &str,
+        remote_topic: &Arc<str>,
+        reader: &dyn CopyReader,
+    ) -> Result<u64, Error> {
+        let Some(region) = self.source().region() else { return Ok(0) };
+        let ledger = region.observe(topic).await?;
+        // A refilled topic has its earlier entries at new positions.
+        if ledger.trimmed_entries().await > 0 || EmbeddedTopic::stored_log_id(&ledger).await? != 0 {
+            return Ok(0);
+        }
+        let source = Source { cluster: region.name().clone(), topic: remote_topic.clone() };
+        let (mut copies, mut count) = (reader.copies(&source).await?, 0);
+        while let Some(batch) = copies.try_next().await? {
+            for item in batch {
+                match item {
+                    Item::Entry(copy) if ledger.is_trimmed(copy.source) => count += 1,
+                    Item::Entry(_) => return Ok(count),
+                    _ => {}
+                }
+            }
+        }
+        Ok(count)
     }
 
     async fn rejoin_each(
@@ -333,6 +364,40 @@ impl Admin {
             )));
         }
         Ok(found)
+    }
+}
+
+impl Rejoin {
+    /// Returns the selected topics that have a conflict, and puts the others into the report.
+    fn sort_topics<'a>(
+        &mut self,
+        selected: &BTreeSet<String>,
+        are_named: bool,
+        answers: &'a Answers,
+        copied: &Copied,
+    ) -> Vec<(&'a str, &'a Checked)> {
+        let (remote, mut conflicts) = (&*self.remote, Vec::new());
+        for topic in selected {
+            let cause = match answers.get_key_value(topic) {
+                Some((topic, Ok(Some(checked)))) => match checked.comparison.standing {
+                    Standing::Ahead => {
+                        conflicts.push((&**topic, checked));
+                        continue;
+                    }
+                    standing => describe_standing(standing, remote),
+                },
+                Some((_, Err(error))) => Some(error.to_string()),
+                _ if copied.contains_key(topic) => None,
+                _ if are_named => Some(crate::source::never_replicated(topic, remote).to_string()),
+                _ => continue,
+            };
+            match cause {
+                Some(cause) => drop(self.failed.insert(topic.clone(), cause)),
+                None => self.unchanged.push(topic.clone()),
+            }
+        }
+        self.unselected = describe_others(answers, &Vec::from_iter(selected.clone()), remote);
+        conflicts
     }
 }
 

@@ -252,6 +252,22 @@ fn rejoin_is_guarded_and_names_the_topic_that_keeps_a_hole() {
 }
 
 #[test]
+fn rejoin_counts_the_lost_entries_of_a_recreated_topic_that_needs_no_seek() {
+    let regions = Regions::new();
+    regions.copy("west", "west.backup");
+    regions.send("payments", "east");
+    regions.copy("west.backup", "west");
+    regions.run("publish --region west orders --input lines", 0);
+    regions.run("publish --region west payments --input lines", 0);
+    for _ in ["without a cursor", "with one"] {
+        let said = regions.run("rejoin --region west --remote east", 0);
+        assert!(said.contains("no change is needed for 2 topics") && !said.contains("orders"));
+        assert!(said.contains("payments: the topic was created again, and only east has its 5"));
+        regions.run("replicate --from west --to east --all", 0);
+    }
+}
+
+#[test]
 fn rejoin_refuses_a_region_that_only_has_the_name_of_the_source() {
     let regions = Regions::new();
     regions.run("publish --region other/west orders --input lines", 0);

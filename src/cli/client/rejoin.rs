@@ -29,8 +29,17 @@ pub(super) async fn run(
 }
 
 fn print(out: &mut dyn Write, report: &Rejoin) -> io::Result<Health> {
-    let Rejoin { remote, done, changed, unchanged, only_at_remote, failed, unselected, .. } =
-        report;
+    let Rejoin {
+        remote,
+        done,
+        changed,
+        unchanged,
+        only_at_remote,
+        recreated,
+        failed,
+        unselected,
+        ..
+    } = report;
     let will = if *done { "will" } else { "would" };
     let sum = |count: fn(&RejoinedTopic) -> u64| changed.iter().map(count).sum::<u64>();
     if !changed.is_empty() {
@@ -45,9 +54,14 @@ fn print(out: &mut dyn Write, report: &Rejoin) -> io::Result<Health> {
         writeln!(out, "no change is needed for {}", counted(unchanged.len(), "topic"))?;
     }
     let mut findings = Vec::from_iter(changed.iter().flat_map(|topic| costs(topic, remote)));
-    let recreated =
+    findings.extend(recreated.iter().map(|(topic, entries)| {
+        let entries = counted(*entries, "earlier entry");
+        let detail = format!("the topic was created again, and only {remote} has its {entries}");
+        Finding::new("recreated", detail).variant(topic).topic(&**topic)
+    }));
+    let lacking =
         format!("only {remote} has the topic; it {will} continue when it is created again");
-    let of_topic = |topic: &String| Finding::new("only-at-remote", &recreated).topic(&**topic);
+    let of_topic = |topic: &String| Finding::new("only-at-remote", &lacking).topic(&**topic);
     findings.extend(only_at_remote.iter().flatten().map(of_topic));
     if findings.is_empty() && changed.is_empty() && unchanged.is_empty() && failed.is_empty() {
         writeln!(out, "no selected topic is replicated to {remote}")?;

@@ -321,6 +321,16 @@ impl World {
         let done = rejoin(Mode::Force).await.unwrap();
         assert!(done.failed.values().all(|cause| !cause.contains("another region")), "{done:?}");
         assert_eq!(format!("{:?}", done.changed), format!("{:?}", plan.changed));
+        for topic in &plan.unchanged {
+            let (kept, copies) =
+                (self.own(from, from, topic).await, self.own(to, from, topic).await);
+            let earlier = copies.iter().take_while(|copy| !kept.contains(copy)).count() as u64;
+            let counted = plan.recreated.get(topic).copied().unwrap_or(0);
+            let is_new = copies.first().is_some_and(|copy| !self.lost_earlier.contains(copy));
+            let ledger = self.regions[from].inspect(topic).await.unwrap().unwrap();
+            let is_exact = is_new && ledger.trimmed_entries().await == 0;
+            assert!(counted <= earlier && (counted == earlier || !is_exact), "{topic}: {copies:?}");
+        }
         for found in &plan.changed {
             assert_eq!(self.replicate(link, &found.topic).await, None);
             let lacking = self.lacking(link, &found.topic).await;
