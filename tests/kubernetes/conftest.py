@@ -51,14 +51,24 @@ def api(tmp_path_factory):
         api.stop()
 
 
-@pytest.fixture(scope="session")
-def clusters(tmp_path_factory):
+def run_clusters(tmp_path_factory):
     clusters = Clusters(tmp_path_factory.mktemp("pulsar"))
     try:
         clusters.start()
         yield clusters
     finally:
         clusters.rig("down")
+
+
+@pytest.fixture(scope="session")
+def clusters(tmp_path_factory):
+    yield from run_clusters(tmp_path_factory)
+
+
+@pytest.fixture
+def own_clusters(tmp_path_factory):
+    """For a test that writes gigabytes. The bookies keep those until they stop, and a hosted runner has 14 GB."""
+    yield from run_clusters(tmp_path_factory)
 
 
 @pytest.fixture

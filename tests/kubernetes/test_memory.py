@@ -13,7 +13,10 @@ OVERHEAD_MIB = 256
 
 
 @pytest.mark.parametrize(("limit_mib", "message_kib"), [(512, 16), (512, 512), (1024, 16), (1024, 2048)])
-def test_peak_with_a_frozen_remote_is_below_the_limit(api, node, clusters, tmp_path, capsys, limit_mib, message_kib):
+def test_peak_with_a_frozen_remote_is_below_the_limit(
+    api, own_clusters, node, tmp_path, capsys, limit_mib, message_kib
+):
+    clusters = own_clusters
     tenant = f"frozen-{limit_mib}-{message_kib}"
     orders = clusters.create(tenant, PARTITIONS)
     guide = Guide(api, node, clusters, tenant, tmp_path)
