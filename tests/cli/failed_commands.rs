@@ -533,10 +533,11 @@ fn source_from_an_older_copy_seeks_above_the_incarnation_that_the_remote_names()
     let last = entry["position"].as_str().expect("a text");
     let output = run(&replicate);
     assert_refused(&output, 1, "incarnation 4");
-    assert_refused(&output, 1, &format!("and has entries up to {last}; seek"));
+    assert_refused(&output, 1, &format!("and has entries up to {last}; a rejoin"));
+    assert_refused(&output, 1, "run georepl rejoin --remote east");
     // The same from the process that holds the remote.
     let _east = Server::start(&site.east);
-    assert_refused(&run(&replicate), 1, &format!("and has entries up to {last}; seek"));
+    assert_refused(&run(&replicate), 1, &format!("and has entries up to {last}; a rejoin"));
     // Where no replicator runs.
     assert_ok(&site.on_west(&seek));
     assert_eq!(site.replicate()["published"], 2);
