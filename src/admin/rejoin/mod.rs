@@ -1,21 +1,21 @@
 //! Continues the replications of a source that was restored from a backup.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+mod recreated;
+mod survey;
+
+use std::collections::BTreeMap;
 
 use futures::future::BoxFuture;
-use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use futures::{FutureExt, StreamExt, stream};
 use georepl_cursor::{Position, StartAt};
-use georepl_replicator::__private::{
-    Continuation, ContinuationSearch, Received, Standing, has_conflict,
-};
-use georepl_replicator::verify::{CopyReader, Item, VerifyError};
-use georepl_replicator::{EmbeddedTopic, Source};
+use georepl_replicator::__private::{Continuation, ContinuationSearch, Standing, has_conflict};
+use georepl_replicator::Source;
+use georepl_replicator::verify::{CopyReader, VerifyError};
 use serde::{Deserialize, Serialize};
 
-use super::asking::{Answers, describe_others, describe_standing};
+use self::survey::Sorted;
 use super::{Admin, text};
-use crate::error::{Error, ErrorKind};
+use crate::error::Error;
 use crate::finding::counted;
 use crate::manager::watermarks::{Checked, remote_only};
 use crate::manager::{Cause, Remote};
@@ -24,9 +24,6 @@ use crate::source::{Link, Mode, Move};
 
 /// Each search holds a window of entries in memory.
 const CONCURRENT_SEARCHES: usize = 4;
-
-/// The source's topics that the remote has a watermark for, each with its name there.
-type Copied = BTreeMap<String, Arc<str>>;
 
 /// The effect of [`Admin::rejoin`], actual or predicted.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -86,8 +83,9 @@ impl Admin {
     /// remote has continue when they are created again. `reader` reads the same cluster as `remote`, without a mapping.
     ///
     /// # Errors
-    /// [`ErrorKind::Unconfirmed`] if any topic needs a seek, [`ErrorKind::Unreachable`] if the remote does not
-    /// respond, and [`ErrorKind::InvalidInput`] if either side is a Pulsar cluster.
+    /// [`Unconfirmed`](crate::ErrorKind::Unconfirmed) if any topic needs a seek,
+    /// [`Unreachable`](crate::ErrorKind::Unreachable) if the remote does not respond, and
+    /// [`InvalidInput`](crate::ErrorKind::InvalidInput) if either side is a Pulsar cluster.
     pub fn rejoin<'a>(
         &'a self,
         remote: &'a Remote,
@@ -112,32 +110,9 @@ impl Admin {
                  that the remote lacks with georepl verify, and continue there with georepl seek",
             ));
         }
-        let name = remote.name();
-        let mut report = Rejoin { remote: name.to_owned(), ..Rejoin::default() };
-        let mut answers = self.ask(name, &self.all_topics().await?).await;
-        if let Some(Err(error)) = answers.values().find(|answer| is_unreachable(answer)) {
-            return Err(error.clone());
-        }
-        let mut copied = BTreeMap::from_iter(answers.iter().filter_map(|(topic, answer)| {
-            let checked = answer.as_ref().ok()?.as_ref()?;
-            checked.received.watermark.map(|_| (topic.clone(), checked.remote_topic.clone()))
-        }));
-        let only_at_remote =
-            self.find_topics_without_cursor(remote, &mut answers, &mut copied).await?;
-        report.only_at_remote = only_at_remote
-            .as_ref()
-            .map(|found| found.iter().map(|(topic, _)| topic.to_string()).collect());
-        let lacking = only_at_remote.iter().flatten().map(|(name, _)| remote.names.revert(name));
-        let lacking = Vec::from_iter(lacking);
-        let mut selected = BTreeSet::from_iter(match topics {
-            [] => self.select(answers.keys().chain(&lacking).cloned().collect())?,
-            named => self.partitions_of(named).await?,
-        });
-        lacking.iter().for_each(|topic| _ = selected.remove(topic));
-        let conflicts = report.sort_topics(&selected, !topics.is_empty(), &answers, &copied);
-        conflicts.iter().for_each(|(topic, _)| _ = copied.remove(*topic));
-        copied.retain(|topic, _| selected.contains(topic) && !report.failed.contains_key(topic));
-        self.find_recreated(&mut report, &copied, reader).await;
+        let survey = self.survey_for_rejoin(remote, topics).await?;
+        let Sorted { mut report, conflicts, with_copies } = survey.sort(remote.name());
+        self.find_recreated(&mut report, &with_copies, reader).await;
 
         if mode == Mode::Guarded && !conflicts.is_empty() {
             self.rejoin_each(&mut report, &conflicts, reader, Mode::DryRun).await;
@@ -148,91 +123,17 @@ impl Admin {
         }
         if mode.applies() {
             if let Some(region) = self.source().region() {
-                let used = only_at_remote.iter().flatten().map(|(_, received)| received);
+                let used = survey.only_at_remote.iter().flatten().map(|(_, received)| received);
                 let used = used.chain(conflicts.iter().map(|(_, checked)| &checked.received));
                 remote_only::skip_used_ledger_ids(region, used.collect()).await?;
             }
             let others =
                 Vec::from_iter(report.failed.keys().chain(report.unselected.keys()).cloned());
-            self.record_or_warn(name, &[&others[..], &report.unchanged].concat(), &answers).await?;
+            let others = [&others[..], &report.unchanged].concat();
+            self.record_or_warn(remote.name(), &others, &survey.answers).await?;
         }
         self.rejoin_each(&mut report, &conflicts, reader, mode).await;
         Ok(Rejoin { done: mode.applies(), ..report })
-    }
-
-    /// A topic may have got its cursor after the backup. This adds those topics to `answers` and to `copied`, and
-    /// returns the remote's topics that the source lacks.
-    async fn find_topics_without_cursor(
-        &self,
-        remote: &Remote,
-        answers: &mut Answers,
-        copied: &mut Copied,
-    ) -> Result<Option<Vec<(Arc<str>, Received)>>, Error> {
-        let known = Vec::from_iter(answers.iter().filter_map(|(topic, answer)| match answer {
-            Ok(checked) => checked.as_ref().map(|checked| checked.remote_topic.clone()),
-            Err(_) => Some(remote.topic_name(topic).into()),
-        }));
-        let Some(found) = remote_only::list(self.source().name(), remote, &known).await? else {
-            return Ok(None);
-        };
-        let mut only_at_remote = Vec::new();
-        for (name, received) in found {
-            let topic = remote.names.revert(&name);
-            match answers.get_mut(&topic) {
-                Some(answer @ Ok(None)) => {
-                    let link = (&*topic, remote.name());
-                    copied.insert(topic.clone(), name.clone());
-                    *answer = Checked::without_cursor(self.source(), link, name, received).await;
-                }
-                _ => only_at_remote.push((name, received)),
-            }
-        }
-        Ok(Some(only_at_remote))
-    }
-
-    /// A recreated topic has no conflict if its ledger IDs are above the remote's watermark.
-    async fn find_recreated(&self, report: &mut Rejoin, topics: &Copied, reader: &dyn CopyReader) {
-        let counts = Vec::from_iter(
-            topics.iter().map(|(topic, name)| self.count_earlier_copies(topic, name, reader)),
-        );
-        let counts: Vec<_> = stream::iter(counts).buffered(CONCURRENT_SEARCHES).collect().await;
-        for (topic, count) in topics.keys().zip(counts) {
-            match count {
-                Ok(0) => {}
-                Ok(count) => drop(report.recreated.insert(topic.clone(), count)),
-                Err(error) => {
-                    report.unchanged.retain(|unchanged| unchanged != topic);
-                    report.failed.insert(topic.clone(), error.to_string());
-                }
-            }
-        }
-    }
-
-    /// The remote's first copies, as far as they precede a topic that has never been trimmed.
-    async fn count_earlier_copies(
-        &self,
-        topic: &str,
-        remote_topic: &Arc<str>,
-        reader: &dyn CopyReader,
-    ) -> Result<u64, Error> {
-        let Some(region) = self.source().region() else { return Ok(0) };
-        let ledger = region.observe(topic).await?;
-        // A refilled topic has its earlier entries at new positions.
-        if ledger.trimmed_entries().await > 0 || EmbeddedTopic::stored_log_id(&ledger).await? != 0 {
-            return Ok(0);
-        }
-        let source = Source { cluster: region.name().clone(), topic: remote_topic.clone() };
-        let (mut copies, mut count) = (reader.copies(&source).await?, 0);
-        while let Some(batch) = copies.try_next().await? {
-            for item in batch {
-                match item {
-                    Item::Entry(copy) if ledger.is_trimmed(copy.source) => count += 1,
-                    Item::Entry(_) => return Ok(count),
-                    _ => {}
-                }
-            }
-        }
-        Ok(count)
     }
 
     async fn rejoin_each(
@@ -242,29 +143,32 @@ impl Admin {
         reader: &dyn CopyReader,
         mode: Mode,
     ) {
-        let remote = report.remote.clone();
-        let rejoin = |index: usize| {
-            let (topic, checked) = conflicts[index];
-            let link = (topic, &*remote);
-            match mode.applies() {
-                true => self.rejoin_topic(link, reader).boxed(),
-                false => self
-                    .find_continuation(topic, checked, reader)
-                    .map(|found| found.map(Some))
-                    .boxed(),
+        let searches = conflicts.iter().map(|&(topic, checked)| match mode.applies() {
+            true => self.rejoin_topic((topic, &report.remote), reader).boxed(),
+            false => {
+                self.find_continuation(topic, checked, reader).map(|found| found.map(Some)).boxed()
             }
-        };
-        let results = stream::iter(0..conflicts.len()).map(rejoin).buffered(CONCURRENT_SEARCHES);
-        let mut results = results.enumerate();
-        while let Some((index, result)) = results.next().await {
-            let topic = conflicts[index].0.to_owned();
+        });
+        let results = self.run_searches(searches.collect()).await;
+        for ((topic, _), result) in conflicts.iter().zip(results) {
+            let topic = topic.to_string();
             match result {
                 Ok(Some(found)) => report.changed.push(RejoinedTopic::new(topic, &found)),
                 Ok(None) => report.unchanged.push(topic),
                 Err(error) => drop(report.failed.insert(topic, error.to_string())),
             }
-            self.on_progress.iter().for_each(|report| report(index + 1, conflicts.len()));
         }
+    }
+
+    /// Runs a few searches at a time, reports the progress, and keeps their order.
+    async fn run_searches<T>(&self, searches: Vec<impl Future<Output = T>>) -> Vec<T> {
+        let (total, mut results) = (searches.len(), Vec::new());
+        let mut pending = stream::iter(searches).buffered(CONCURRENT_SEARCHES);
+        while let Some(result) = pending.next().await {
+            results.push(result);
+            self.on_progress.iter().for_each(|report| report(results.len(), total));
+        }
+        results
     }
 
     /// Seeks one topic, from a new answer. `None` if another command has resolved its conflict.
@@ -367,49 +271,11 @@ impl Admin {
     }
 }
 
-impl Rejoin {
-    /// Returns the selected topics that have a conflict, and puts the others into the report.
-    fn sort_topics<'a>(
-        &mut self,
-        selected: &BTreeSet<String>,
-        are_named: bool,
-        answers: &'a Answers,
-        copied: &Copied,
-    ) -> Vec<(&'a str, &'a Checked)> {
-        let (remote, mut conflicts) = (&*self.remote, Vec::new());
-        for topic in selected {
-            let cause = match answers.get_key_value(topic) {
-                Some((topic, Ok(Some(checked)))) => match checked.comparison.standing {
-                    Standing::Ahead => {
-                        conflicts.push((&**topic, checked));
-                        continue;
-                    }
-                    standing => describe_standing(standing, remote),
-                },
-                Some((_, Err(error))) => Some(error.to_string()),
-                _ if copied.contains_key(topic) => None,
-                _ if are_named => Some(crate::source::never_replicated(topic, remote).to_string()),
-                _ => continue,
-            };
-            match cause {
-                Some(cause) => drop(self.failed.insert(topic.clone(), cause)),
-                None => self.unchanged.push(topic.clone()),
-            }
-        }
-        self.unselected = describe_others(answers, &Vec::from_iter(selected.clone()), remote);
-        conflicts
-    }
-}
-
 impl RejoinedTopic {
     fn new(topic: String, found: &Continuation) -> Self {
         let Continuation { after, only_at_remote, lost, first_lost, may_repeat, .. } = *found;
         Self { topic, continues_after: after, only_at_remote, lost, first_lost, may_repeat }
     }
-}
-
-fn is_unreachable<T>(answer: &Result<T, Error>) -> bool {
-    answer.as_ref().is_err_and(|error| error.kind() == ErrorKind::Unreachable)
 }
 
 fn describe_cost(Rejoin { remote, changed, .. }: &Rejoin) -> String {
