@@ -1,8 +1,10 @@
 //! Spare regions, and mistakes on the way back from a loss.
 
+use georepl::Region;
+use georepl::replicator::EmbeddedTopics;
 use tempfile::TempDir;
 
-use super::site::copy_files;
+use super::site::{copy_files, inside};
 use super::{georepl, words};
 
 struct Regions(TempDir);
@@ -35,6 +37,10 @@ impl Regions {
     fn copy(&self, from: &str, to: &str) {
         let [from, to] = [from, to].map(|it| self.0.path().join(it).display().to_string());
         copy_files(&from, &to);
+    }
+
+    fn inside(&self, region: &str, change: impl AsyncFnOnce(&Region)) {
+        inside(&self.0.path().join(region).display().to_string(), change);
     }
 
     fn orders(&self, region: &str) -> usize {
@@ -265,6 +271,19 @@ fn rejoin_counts_the_lost_entries_of_a_recreated_topic_that_needs_no_seek() {
         assert!(said.contains("payments: the topic was created again, and only east has its 5"));
         regions.run("replicate --from west --to east --all", 0);
     }
+}
+
+#[test]
+fn rejoin_fails_for_a_topic_whose_first_copy_the_remote_cannot_read() {
+    let regions = Regions::new();
+    regions.inside("east", async |east| {
+        let topic = east.topic("persistent://public/default/payments").await.unwrap();
+        topic.ledger().append("no message".into()).await.unwrap();
+    });
+    regions.send("payments", "east");
+    let said = regions.run("rejoin --region west --remote east", 1);
+    assert!(said.contains("no change is needed for 1 topic"), "{said}");
+    assert!(said.contains("payments") && said.contains("cannot read its entry"), "{said}");
 }
 
 #[test]

@@ -56,6 +56,12 @@ impl Admin {
                 match item {
                     Item::Entry(copy) if ledger.is_trimmed(copy.source) => count += 1,
                     Item::Entry(_) => return Ok(count),
+                    Item::Unreadable { first, reason, .. } => {
+                        return Err(Error::other(format!(
+                            "cannot tell whether the topic was created again, because the remote cannot read its \
+                             entry {first}: {reason}"
+                        )));
+                    }
                     _ => {}
                 }
             }
