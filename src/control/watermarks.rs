@@ -78,11 +78,8 @@ async fn with_stored_mapping(
     mut map: Renames,
 ) -> Result<NameMap, Error> {
     let topics = admin.clone().matching([]).topics().await?;
-    let Recalled { repeated, reversed, warning, .. } =
-        recall(admin, remote, &map.parse()?, &topics).await;
-    if let Some(cause) = warning {
-        return Err(Error::new(ErrorKind::Unreachable, cause));
-    }
+    // The rejoin itself reports a topic that cannot be read.
+    let Recalled { repeated, reversed, .. } = recall(admin, remote, &map.parse()?, &topics).await;
     map.0.extend(repeated.iter().chain(&reversed).map(Rename::to_string));
     map.parse()
 }

@@ -2,6 +2,7 @@
 
 use georepl::Region;
 use georepl::replicator::EmbeddedTopics;
+use georepl::storage::Expected;
 use tempfile::TempDir;
 
 use super::site::{copy_files, inside};
@@ -284,6 +285,24 @@ fn rejoin_fails_for_a_topic_whose_first_copy_the_remote_cannot_read() {
     let said = regions.run("rejoin --region west --remote east", 1);
     assert!(said.contains("no change is needed for 1 topic"), "{said}");
     assert!(said.contains("payments") && said.contains("cannot read its entry"), "{said}");
+}
+
+#[test]
+fn rejoin_fails_for_the_unreadable_topic_that_has_the_mapping_and_continues_the_others() {
+    let regions = Regions::new();
+    regions.run("publish --region west shop/eu/old --input lines", 0);
+    regions.run("replicate --from west --to east --all --map shop/eu=store/eu", 0);
+    regions.copy("west", "west.backup");
+    regions.send("orders", "east");
+    regions.copy("west.backup", "west");
+    regions.inside("west", async |west| {
+        let key = "managed-ledgers/shop/eu/persistent/old";
+        let version = west.store().get(key).await.unwrap().unwrap().version;
+        west.store().put(key, "\u{7}no record".into(), Expected::Version(version)).await.unwrap();
+    });
+    let said = regions.run("rejoin --region west --remote east --yes", 1);
+    assert!(said.contains("1 topic will continue"), "{said}");
+    assert!(said.contains("not changed") && said.contains("shop/eu/old"), "{said}");
 }
 
 #[test]
