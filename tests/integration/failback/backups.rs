@@ -353,6 +353,13 @@ impl World {
             for topic in self.topics_of(from).await {
                 let copies = self.own(to, from, &topic).await;
                 assert_eq!(BTreeSet::from_iter(&copies).len(), copies.len(), "{topic}: {copies:?}");
+                let kept = self.own(from, from, &topic).await;
+                let places =
+                    copies.iter().filter_map(|copy| kept.iter().position(|own| own == copy));
+                assert!(
+                    places.is_sorted(),
+                    "{topic}: {from} has {kept:?}, and {to} has {copies:?}"
+                );
                 let lacking = self.lacking(link, &topic).await;
                 assert_eq!(
                     self.undelivered(link, &topic).await,
