@@ -110,3 +110,7 @@ struct Embedding;
 #[cfg(doctest)]
 #[doc = include_str!("../docs/custom-logs.md")]
 struct CustomLogs;
+
+#[cfg(doctest)]
+#[doc = include_str!("../docs/log-interfaces.md")]
+struct LogInterfaces;
