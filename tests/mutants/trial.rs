@@ -18,17 +18,22 @@ use crate::report::{self, Outcome, Row, Trace};
 #[derive(Clone, Copy)]
 pub(crate) struct Limits {
     baseline: Duration,
+    /// A mutant gets this in addition to twice the duration of its baseline.
     mutant: Duration,
 }
 
 impl Limits {
-    /// A model check stops at a mutant's first violation, but visits every state of the unchanged code.
     pub(crate) const DEFAULT: Self =
         Self { baseline: Duration::from_mins(30), mutant: Duration::from_mins(5) };
+
+    /// A seeded history plays all its seeds after a failure too, so it takes as long as its baseline on this machine.
+    fn for_mutant(self, baseline: Duration) -> Duration {
+        self.mutant + baseline * 2
+    }
 }
 
-/// A pass on the unchanged code, or what happened instead.
-type Baseline = Result<(), String>;
+/// The duration of a pass on the unchanged code, or what happened instead.
+type Baseline = Result<Duration, String>;
 
 /// Tries each mutant whose test passes on the unchanged code. Each result goes to `log` at once.
 pub(crate) fn try_all(
@@ -47,7 +52,7 @@ pub(crate) fn try_all(
         bar.set_message(mutant.name.clone());
         let begun = Instant::now();
         let outcome = match &baselines[&mutant.test_command()] {
-            Ok(()) => try_one(mutant, copy, limits.mutant)?,
+            Ok(duration) => try_one(mutant, copy, limits.for_mutant(*duration))?,
             Err(why) => Outcome::NoBaseline(why.clone()),
         };
         copy.restore()?;
@@ -95,10 +100,11 @@ fn baseline(
     copy: &Copy,
     limit: Duration,
 ) -> Result<Baseline, Error> {
+    let begun = Instant::now();
     let (what, output) = match built {
         Err(diagnostics) => ("does not build".to_owned(), diagnostics.clone()),
         Ok(executable) => match copy.run(executable, mutant, limit)? {
-            Ending::Passed => return Ok(Ok(())),
+            Ending::Passed => return Ok(Ok(begun.elapsed())),
             Ending::Failed(output) => ("fails".to_owned(), output),
             Ending::TimedOut(output) => (format!("does not end within {limit:?}"), output),
             Ending::NoResult(output) => ("does not exist or gives no result".to_owned(), output),
@@ -175,6 +181,12 @@ fn checks_nothing() {}
 #[test]
 fn needs_a_server() {
     std::process::Command::new("./no-such-server").status().expect("the server starts");
+}
+
+#[test]
+fn is_slow() {
+    std::thread::sleep(std::time::Duration::from_secs(if ANSWER == 42 { 5 } else { 1 }));
+    assert_eq!(ANSWER, 42);
 }
 
 #[test]
@@ -277,6 +289,12 @@ diff --git a/src/lib.rs b/src/lib.rs
         let limits = Limits { baseline: Duration::from_millis(50), ..Limits::DEFAULT };
         let [outcome] = Sample::new(LIBRARY).outcomes(["never_ends_unless_mutated"], limits);
         assert_no_baseline(&outcome, "does not end within 50ms");
+    }
+
+    #[test]
+    fn slow_test_gets_as_much_time_with_the_mutant_as_it_needs_without() {
+        let limits = Limits { mutant: Duration::ZERO, ..Limits::DEFAULT };
+        assert_eq!(Sample::new(LIBRARY).outcomes(["is_slow"], limits), [Outcome::Caught(None)]);
     }
 
     #[test]
