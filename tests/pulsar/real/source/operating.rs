@@ -170,7 +170,7 @@ fn role_with_consume_can_replicate_and_operate_within_its_namespace() {
     shell.run(&format!("status --region {west} {topic}"), 0);
     shell.run(&format!("remote remove --region {west} backup {topic} --yes"), 0);
     let [_, said] = shell.run(&format!("status --region {west}"), 1);
-    assert!(said.contains("name the tenant and the namespace"), "{said}");
+    assert!(said.contains("select them by name or with --match"), "{said}");
 }
 
 #[test]
