@@ -678,7 +678,9 @@ impl Run<'_> {
         let busy = format!("persistent://{}/busy", self.namespace);
         self.admin(WEST, &format!("PUT {}", path(&busy)), &Value::Null);
         self.java(format!("admin west subscribe {busy} app"));
-        let proxy = self.java("proxy open west".into());
+        // With two brokers, only Pulsar's proxy reaches the topic wherever the load manager puts it.
+        let entrance = if self.site.is_production { "west-proxy" } else { "west" };
+        let proxy = self.java(format!("proxy open {entrance}"));
         let url = proxy["broker"].as_str().unwrap();
         self.java(format!("load {url} {busy} --rate 10 --batch-ms 250"));
         let confirms = !self.one_in(4) || all_wait() || self.migrates;

@@ -13,7 +13,8 @@ final class Proxies {
 
     Object run(List<String> words) throws Exception {
         if (words.get(0).equals("open")) {
-            Proxy proxy = new Proxy(tool.port(words.get(1), "broker"));
+            String target = words.get(1);
+            Proxy proxy = new Proxy(tool.port(target, target.endsWith("-proxy") ? "proxy" : "broker"));
             open.add(proxy);
             return Map.of("id", open.size() - 1, "broker", "pulsar://127.0.0.1:" + proxy.port());
         }

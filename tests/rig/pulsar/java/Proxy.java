@@ -155,10 +155,12 @@ final class Proxy {
                     return null;
                 }
             }
-            // It names the broker's own address; the client shall come back here instead.
+            // A broker names its own address, and the client must come back here instead. Pulsar's proxy already sends
+            // the client back, and needs the broker's address to forward the connection.
             case LOOKUP_RESPONSE -> {
-                if (command.getLookupTopicResponse().hasBrokerServiceUrl()) {
-                    command.getLookupTopicResponse().setBrokerServiceUrl("pulsar://127.0.0.1:" + port());
+                var response = command.getLookupTopicResponse();
+                if (response.hasBrokerServiceUrl() && !response.isProxyThroughServiceUrl()) {
+                    response.setBrokerServiceUrl("pulsar://127.0.0.1:" + port());
                     return frame(command);
                 }
             }
