@@ -17,6 +17,7 @@ use crate::report::{self, Outcome, Row, Trace};
 /// How long a test may run.
 #[derive(Clone, Copy)]
 pub(crate) struct Limits {
+    /// A model check visits every state of the unchanged code, which can take many minutes.
     baseline: Duration,
     /// A mutant gets this in addition to twice the duration of its baseline.
     mutant: Duration,
