@@ -35,7 +35,7 @@ public final class Tool {
             received | leave CLUSTER TOPIC SUBSCRIPTION       the numbers that it has acknowledged | also ends it
             stored  CLUSTER TOPIC                  the entries in hexadecimal, from the bookies
             admin   CLUSTER …                      see Admin
-            proxy   open CLUSTER | ID cut|refuse|mend|cut-at N|spoil N|swallow N|limit BYTES_PER_S|seen     see Proxy
+            proxy   open CLUSTER[-proxy] | ID cut|refuse|mend|cut-at N|spoil N|swallow N|limit BYTES_PER_S|seen     see Proxy
             drain   CLUSTER TOPIC REMOTE           see Bench
             retries CLUSTER TOPIC [--rate 100] [--percent 2] [--replicated]     traffic with negative acknowledgements; see Retries
             interrupt CLUSTER TOPIC | repeats OTHER TOPIC                       end it, and count what the other cluster repeats
