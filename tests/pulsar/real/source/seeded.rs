@@ -46,6 +46,8 @@ const BROKERS: [&str; 2] = [
 ];
 const PRODUCTION: &str = " --production --heap 768 --conf managedLedgerMaxEntriesPerLedger=60 \
     --conf managedLedgerMinLedgerRolloverTimeMinutes=0 --conf retentionCheckIntervalInSeconds=1";
+/// The rig ends a site's Java client after two hours, and a seed can take minutes on two cores.
+const SEEDS_PER_SITE: usize = 20;
 const KINDS: [&str; 8] = [
     "--batch 1000",
     "--batch 3",
@@ -956,15 +958,16 @@ fn play_seeds(default: u64) {
     let of_brokers = |remainder: usize| {
         let seeds = (0..count).map(|it| first.wrapping_add(it));
         let seeds = Vec::from_iter(seeds.filter(|seed| (seed % 2) as usize == remainder));
-        let site = (!seeds.is_empty()).then(|| Site::up(BROKERS[remainder]));
-        let play_both = |site, seed: u64| {
-            let is_unharmed =
-                seed.wrapping_sub(first) >= with_neighbours || neighbours::play(site, seed);
-            (seed, play(site, seed).filter(|_| is_unharmed))
-        };
-        Vec::from_iter(
-            site.iter().flat_map(|site| seeds.iter().map(move |seed| play_both(site, *seed))),
-        )
+        let mut results = Vec::new();
+        for seeds in seeds.chunks(SEEDS_PER_SITE) {
+            let site = Site::up(BROKERS[remainder]);
+            for &seed in seeds {
+                let is_unharmed =
+                    seed.wrapping_sub(first) >= with_neighbours || neighbours::play(&site, seed);
+                results.push((seed, play(&site, seed).filter(|_| is_unharmed)));
+            }
+        }
+        results
     };
     let results = std::thread::scope(|scope| {
         [0, 1].map(|it| scope.spawn(move || of_brokers(it))).map(|it| it.join().unwrap()).concat()
