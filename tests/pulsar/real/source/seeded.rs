@@ -987,7 +987,7 @@ fn exit_status_0_means_that_no_consumer_misses_a_message() {
 }
 
 #[test]
-#[ignore = "slow: .ci/full servers"]
+#[ignore = "slow: .ci/full migrations"]
 fn exit_status_0_means_that_no_consumer_misses_a_message_in_200_migrations() {
     play_seeds(200);
 }

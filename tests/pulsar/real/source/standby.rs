@@ -134,13 +134,13 @@ fn standby_of_a_rebuilt_primary_passes_comparisons_and_a_drill() {
 }
 
 #[test]
-#[ignore = "slow: .ci/full servers"]
+#[ignore = "slow: .ci/full standbys"]
 fn ready_standby_delivers_what_the_primary_would_in_50_histories_on_4_0() {
     play_seeds("4.0.7", 50, 3);
 }
 
 #[test]
-#[ignore = "slow: .ci/full servers"]
+#[ignore = "slow: .ci/full standbys"]
 fn ready_standby_delivers_what_the_primary_would_in_50_histories_on_4_2() {
     play_seeds("4.2.4", 50, 3);
 }
