@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use georepl_storage::{
     BookieId, Entry, EntryId, LedgerEnd, LedgerEntry, LedgerId, LedgerMetadata, LedgerState,
-    MemoryBookies, decode_metadata,
+    LengthIs, MemoryBookies, decode_metadata,
 };
 use parking_lot::Mutex;
 
@@ -192,7 +192,7 @@ impl Oracle {
                 format_args!("S19: closed at {end:?}, beyond what was appended"),
             );
             let before = before.as_ref().map(LedgerMetadata::state);
-            self.check_length(&mut truth, before, end);
+            self.check_length(&mut truth, before, end, record.length_is());
             for entry in (0..entries as u64).map(EntryId) {
                 self.check_ack_quorum(&mut truth, &record, entry);
             }
@@ -254,11 +254,24 @@ impl Oracle {
         }
     }
 
-    /// S20. Only a recovery may close with less, when it could not read the last entry.
-    fn check_length(&self, truth: &mut Truth, before: Option<LedgerState>, end: LedgerEnd) {
+    /// S20. Only a recovery may close with less, when it could not read the last entry. The record must say so from
+    /// then on.
+    fn check_length(
+        &self,
+        truth: &mut Truth,
+        before: Option<LedgerState>,
+        end: LedgerEnd,
+        length_is: LengthIs,
+    ) {
         let entries = EntryId::following(end.last_entry).0 as usize;
         let length: u64 = truth.appended.iter().take(entries).map(|p| p.len() as u64).sum();
         let exact = end.length == length;
+        let ok = exact || length_is == LengthIs::LowerBound;
+        self.check(truth, ok, format_args!("S20: length {length} recorded as exactly {end:?}"));
+        // A repair writes a closed record again, and S3 checks that the end stays.
+        if matches!(before, Some(LedgerState::Closed(_))) {
+            return;
+        }
         let is_recovered = before == Some(LedgerState::InRecovery);
         let ok = exact || (is_recovered && end.length < length && !self.weather.is_calm());
         self.check(truth, ok, format_args!("S20: length {length} recorded as {end:?}"));
