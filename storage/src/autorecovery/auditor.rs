@@ -1,6 +1,7 @@
 //! The audit: compares ledger metadata with the registered bookies, and publishes markers.
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -87,16 +88,14 @@ impl AutoRecovery {
             };
             loop {
                 // An operator may set the delay and stop a bookie within one poll interval.
-                let cookies = async { if_authorized(self.cookies().await) };
-                let Ok((settings, cookies)) = futures::try_join!(self.settings(), cookies) else {
-                    tokio::time::sleep(self.options().poll_interval).await;
-                    continue;
+                let (settings, cookies) = tokio::select! {
+                    biased;
+                    never = self.keep_noticing_returns() => match never {},
+                    read = self.settings_and_cookies() => read,
                 };
                 on_settings(settings);
-                let (registered, cookies) = (registry.borrow_and_update().clone(), cookies);
-                losses.send_modify(|losses| {
-                    losses.on_bookies(self.now(), &registered, cookies.unwrap_or_default());
-                });
+                let registered = registry.borrow_and_update().clone();
+                losses.send_modify(|losses| losses.on_bookies(self.now(), &registered, cookies));
                 loop {
                     tokio::select! {
                         biased;
@@ -107,6 +106,30 @@ impl AutoRecovery {
                 }
             }
         })
+    }
+
+    /// Retries until both are read. A login that may not list the cookies gets none.
+    async fn settings_and_cookies(&self) -> (Settings, Vec<BookieId>) {
+        loop {
+            let cookies = async { if_authorized(self.cookies().await) };
+            match futures::try_join!(self.settings(), cookies) {
+                Ok((settings, cookies)) => return (settings, cookies.unwrap_or_default()),
+                Err(_) => tokio::time::sleep(self.options().poll_interval).await,
+            }
+        }
+    }
+
+    /// Workers remove the markers of a bookie that has returned. If that bookie is gone again before the store has
+    /// responded, its loss must still count as a new one.
+    async fn keep_noticing_returns(&self) -> Infallible {
+        let mut registry = self.registry();
+        loop {
+            let registered = registry.borrow_and_update().clone();
+            self.shared.losses.send_if_modified(|losses| losses.on_present(&registered));
+            if registry.changed().await.is_err() {
+                return std::future::pending().await;
+            }
+        }
     }
 
     /// Whether this member of the ledger is absent and still within the lost-bookie delay.

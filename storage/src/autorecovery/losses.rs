@@ -63,8 +63,8 @@ impl Losses {
         self.starting = false;
         let before = std::mem::replace(&mut self.cookies, cookies.into_iter().collect());
         self.retired.extend(&before - &self.cookies);
+        self.on_present(registered);
         for RegisteredBookie { id, instance, .. } in registered {
-            self.lost.remove(id);
             self.retired.remove(id);
             self.delayed.remove(id);
             let old = self.instances.insert(id.clone(), *instance);
@@ -86,6 +86,11 @@ impl Losses {
             self.request_audit(now);
         }
         self.count_absent(now);
+    }
+
+    /// These bookies are not lost now, so their next absence leads to an audit. Returns whether any was lost.
+    pub(super) fn on_present(&mut self, registered: &[RegisteredBookie]) -> bool {
+        registered.iter().filter(|bookie| self.lost.remove(&bookie.id)).count() > 0
     }
 
     /// A ledger names this unregistered bookie. Returns whether that is news.

@@ -69,6 +69,24 @@ async fn a_trigger_a_shorter_delay_or_a_second_loss_ends_the_delay() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn bookie_that_returns_and_is_lost_again_while_the_auditor_waits_is_audited_again() {
+    // Without a spare bookie, the ledger keeps naming the lost one.
+    let cluster = Cluster::new(3);
+    let ledger = cluster.ledger(&Spec::on(&[1, 2, 3]));
+    let daemon = cluster.daemon_with(Options { check_interval: None, ..Options::default() });
+    cluster.kill(3);
+    until("the first loss is marked", async || cluster.is_marked(ledger)).await;
+
+    daemon.session.script(|_, key| (key == "cookies").then_some(Trouble::Fail));
+    cluster.start(3);
+    cluster.repaired(ledger).await;
+    cluster.kill(3);
+    daemon.session.script(|_, _| None);
+    until("the second loss is marked", async || cluster.is_marked(ledger)).await;
+    daemon.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn nothing_is_marked_or_repaired_while_disabled() {
     let cluster = Cluster::new(4);
     let [marked, unmarked] = [(); 2].map(|()| cluster.ledger(&Spec::on(&[1, 2, 3])));
