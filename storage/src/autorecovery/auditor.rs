@@ -127,7 +127,7 @@ impl AutoRecovery {
             let registered = registry.borrow_and_update().clone();
             self.shared.losses.send_if_modified(|losses| losses.on_present(&registered));
             if registry.changed().await.is_err() {
-                return std::future::pending().await;
+                std::future::pending::<()>().await;
             }
         }
     }
