@@ -34,7 +34,7 @@ struct World {
     backed_up: BTreeMap<&'static str, u64>,
     /// The messages that their origin has lost in a restore.
     lost: BTreeSet<String>,
-    /// Those of them that were lost before the last restore.
+    /// Those of them that were lost before the last restore, or that a rejoin has counted since.
     lost_earlier: BTreeSet<String>,
     /// The messages that an operator has skipped.
     skipped: BTreeSet<String>,
@@ -307,7 +307,7 @@ impl World {
     }
 
     /// Compares the dry run with the messages, and with the real run.
-    async fn rejoin(&self, link @ (from, to): Link, topics: &[String]) -> Rejoin {
+    async fn rejoin(&mut self, link @ (from, to): Link, topics: &[String]) -> Rejoin {
         let (admin, remote) = (self.admin(link), self.remote(to));
         let rejoin = |mode| admin.rejoin(&remote, &*self.regions[to], topics, mode);
         let plan = rejoin(Mode::DryRun).await.unwrap();
@@ -344,6 +344,7 @@ impl World {
             // The backup may be older than the rejoin that has counted the earlier ones.
             let only_there = among(&self.lost) - among(&self.lost_earlier)..=among(&self.lost);
             assert!(only_there.contains(&found.only_at_remote), "{found:?}: {copies:?}");
+            self.lost_earlier.extend(copies.into_iter().filter(|copy| self.lost.contains(copy)));
         }
         done
     }
