@@ -6,7 +6,7 @@ use std::ops::RangeBounds;
 
 use georepl_cursor::Position;
 
-use super::record::{Copied, Expectation, Item, Original};
+use super::record::{Copied, Digest, Expectation, Item, Original};
 use super::report::{Finding, FindingKind, Report};
 
 /// Merges the source's entries with the remote's copies.
@@ -27,7 +27,9 @@ pub struct Comparison {
     unmatched: BTreeMap<Position, Unmatched>,
     /// Where the remote has the latest originals that have a copy.
     matched: BTreeMap<Position, Position>,
-    /// The highest position that has left either map.
+    /// The digests of those of them that have only different copies so far.
+    differing: BTreeMap<Position, Digest>,
+    /// The highest position that has left `unmatched` or `matched`.
     forgotten: Option<Position>,
     /// Ranges that the source could not supply. The last one has no end until the next original.
     source_gaps: Vec<(Bound<Position>, Bound<Position>)>,
@@ -79,6 +81,7 @@ impl Comparison {
             copies_seen: 0,
             unmatched: BTreeMap::new(),
             matched: BTreeMap::new(),
+            differing: BTreeMap::new(),
             forgotten: None,
             source_gaps: Vec::new(),
             in_remote_gap: false,
@@ -149,12 +152,20 @@ impl Comparison {
         self.in_remote_gap &= self.is_past_source_end(&copy);
         let finding = |kind| Finding { at: Some(copy.position), ..Finding::new(kind, copy.source) };
         let Some(Unmatched { original, .. }) = self.unmatched.remove(&copy.source) else {
+            // A restored source reuses positions, so the different copy may be that of a lost entry.
+            if self.differing.get(&copy.source) == Some(&copy.digest) {
+                self.differing.remove(&copy.source);
+                self.matched.insert(copy.source, copy.position);
+                self.report.matched += 1;
+                return None;
+            }
             let earlier = self.matched.get(&copy.source).copied();
             let kind = if earlier.is_some() { FindingKind::Repeated } else { self.classify(&copy) };
             self.record(Finding { earlier, ..finding(kind) }, Some(self.copies_seen));
             return None;
         };
         if original.digest != copy.digest {
+            self.differing.insert(copy.source, original.digest);
             self.record(finding(FindingKind::Different), Some(self.copies_seen));
         } else if self.matched.last_key_value().is_some_and(|(last, _)| *last > copy.source) {
             self.record(finding(FindingKind::Reordered), Some(self.copies_seen));
@@ -162,9 +173,11 @@ impl Comparison {
             self.report.matched += 1;
         }
         self.matched.insert(copy.source, copy.position);
-        if self.matched.len() > self.window {
-            let oldest = self.matched.pop_first().map(|(position, _)| position);
-            self.forgotten = self.forgotten.max(oldest);
+        if self.matched.len() > self.window
+            && let Some((oldest, _)) = self.matched.pop_first()
+        {
+            self.differing.remove(&oldest);
+            self.forgotten = self.forgotten.max(Some(oldest));
         }
         Some(original)
     }

@@ -47,6 +47,7 @@ fn run(window: usize, originals: Vec<Item<Original>>, copies: Vec<Item<Copied>>)
         }
         comparison.copy(copy);
         assert!(comparison.unmatched.len().max(comparison.matched.len()) <= window);
+        assert!(comparison.differing.len() <= window);
     }
     originals.for_each(|original| comparison.original(original));
     comparison.finish()
@@ -59,11 +60,13 @@ fn sentences(report: &Report) -> Vec<String> {
 /// The same result from two complete lists.
 fn model(source: &BTreeSet<u64>, copies: &[(u64, bool)]) -> Report {
     let (mut report, mut seen) = (Report::default(), BTreeSet::new());
+    let mut intact = BTreeSet::new();
     for &(number, changed) in copies {
+        let is_first_intact = !changed && intact.insert(number);
         if !source.contains(&number) {
             report.unexpected += 1;
         } else if !seen.insert(number) {
-            report.repeated += 1;
+            *if is_first_intact { &mut report.matched } else { &mut report.repeated } += 1;
         } else if changed {
             report.different += 1;
         } else if seen.last() != Some(&number) {
@@ -134,6 +137,15 @@ fn findings_name_positions_and_merge_into_ranges() {
             "9:9 is in east, at 100:6, but not in west",
         ]
     );
+}
+
+#[test]
+fn first_equal_copy_after_a_different_one_is_no_repeat() {
+    let copies = altered([(0, false), (1, true), (1, false), (1, false)]);
+    let report = run(8, acknowledged(0..2), copies);
+    assert_eq!((report.matched, report.different, report.repeated), (2, 1, 1));
+    let repeat = report.findings.iter().find(|finding| finding.kind == FindingKind::Repeated);
+    assert_eq!(repeat.unwrap().earlier, Some(at(1002)));
 }
 
 #[test]
