@@ -29,6 +29,8 @@ pub struct Comparison {
     matched: BTreeMap<Position, Position>,
     /// The digests of those of them that have only different copies so far.
     differing: BTreeMap<Position, Digest>,
+    /// The highest position that has an equal copy. A different copy says nothing about the order.
+    highest_equal: Option<Position>,
     /// The highest position that has left `unmatched` or `matched`.
     forgotten: Option<Position>,
     /// Ranges that the source could not supply. The last one has no end until the next original.
@@ -82,6 +84,7 @@ impl Comparison {
             unmatched: BTreeMap::new(),
             matched: BTreeMap::new(),
             differing: BTreeMap::new(),
+            highest_equal: None,
             forgotten: None,
             source_gaps: Vec::new(),
             in_remote_gap: false,
@@ -156,7 +159,7 @@ impl Comparison {
             if self.differing.get(&copy.source) == Some(&copy.digest) {
                 self.differing.remove(&copy.source);
                 self.matched.insert(copy.source, copy.position);
-                self.report.matched += 1;
+                self.count_equal(&copy);
                 return None;
             }
             let earlier = self.matched.get(&copy.source).copied();
@@ -167,10 +170,8 @@ impl Comparison {
         if original.digest != copy.digest {
             self.differing.insert(copy.source, original.digest);
             self.record(finding(FindingKind::Different), Some(self.copies_seen));
-        } else if self.matched.last_key_value().is_some_and(|(last, _)| *last > copy.source) {
-            self.record(finding(FindingKind::Reordered), Some(self.copies_seen));
         } else {
-            self.report.matched += 1;
+            self.count_equal(&copy);
         }
         self.matched.insert(copy.source, copy.position);
         if self.matched.len() > self.window
@@ -180,6 +181,17 @@ impl Comparison {
             self.forgotten = self.forgotten.max(Some(oldest));
         }
         Some(original)
+    }
+
+    /// For an entry's first equal copy.
+    fn count_equal(&mut self, copy: &Copied) {
+        if self.highest_equal > Some(copy.source) {
+            let finding = Finding::new(FindingKind::Reordered, copy.source);
+            self.record(Finding { at: Some(copy.position), ..finding }, Some(self.copies_seen));
+        } else {
+            self.highest_equal = Some(copy.source);
+            self.report.matched += 1;
+        }
     }
 
     /// Classifies a copy whose position is in neither map.

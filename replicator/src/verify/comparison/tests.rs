@@ -62,14 +62,13 @@ fn model(source: &BTreeSet<u64>, copies: &[(u64, bool)]) -> Report {
     let (mut report, mut seen) = (Report::default(), BTreeSet::new());
     let mut intact = BTreeSet::new();
     for &(number, changed) in copies {
-        let is_first_intact = !changed && intact.insert(number);
         if !source.contains(&number) {
             report.unexpected += 1;
-        } else if !seen.insert(number) {
-            *if is_first_intact { &mut report.matched } else { &mut report.repeated } += 1;
-        } else if changed {
+        } else if seen.insert(number) && changed {
             report.different += 1;
-        } else if seen.last() != Some(&number) {
+        } else if changed || !intact.insert(number) {
+            report.repeated += 1;
+        } else if intact.last() != Some(&number) {
             report.reordered += 1;
         } else {
             report.matched += 1;
@@ -146,6 +145,16 @@ fn first_equal_copy_after_a_different_one_is_no_repeat() {
     assert_eq!((report.matched, report.different, report.repeated), (2, 1, 1));
     let repeat = report.findings.iter().find(|finding| finding.kind == FindingKind::Repeated);
     assert_eq!(repeat.unwrap().earlier, Some(at(1002)));
+}
+
+#[test]
+fn only_equal_copies_set_the_order() {
+    let counts = |copies: [(u64, bool); 3]| {
+        let report = run(8, acknowledged(0..2), altered(copies));
+        (report.matched, report.different, report.reordered)
+    };
+    assert_eq!(counts([(1, true), (0, false), (1, false)]), (2, 1, 0));
+    assert_eq!(counts([(0, true), (1, false), (0, false)]), (1, 1, 1));
 }
 
 #[test]
