@@ -27,7 +27,7 @@ pub struct Comparison {
     unmatched: BTreeMap<Position, Unmatched>,
     /// Where the remote has the latest originals that have a copy.
     matched: BTreeMap<Position, Position>,
-    /// The digests of those of them that have only different copies so far.
+    /// The digests of the originals in `matched` that have only different copies so far.
     differing: BTreeMap<Position, Digest>,
     /// The highest position that has an equal copy. A different copy says nothing about the order.
     highest_equal: Option<Position>,

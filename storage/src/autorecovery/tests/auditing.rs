@@ -73,6 +73,7 @@ async fn bookie_that_returns_and_is_lost_again_while_the_auditor_waits_is_audite
     // Without a spare bookie, the ledger keeps naming the lost one.
     let cluster = Cluster::new(3);
     let ledger = cluster.ledger(&Spec::on(&[1, 2, 3]));
+    // Only the audit may mark the ledger here, so the periodic check is off.
     let daemon = cluster.daemon_with(Options { check_interval: None, ..Options::default() });
     cluster.kill(3);
     until("the first loss is marked", async || cluster.is_marked(ledger)).await;
