@@ -208,6 +208,12 @@ impl Chain {
         self.trimmed_place == Some(place)
     }
 
+    /// Whether the last trimmed entry is known, and precedes this position.
+    #[cfg(feature = "io")]
+    pub(crate) fn trimmed_entries_precede(&self, position: Position) -> bool {
+        self.trimmed_place.is_some_and(|end| end <= Place::before(position))
+    }
+
     /// Removes the closed ledgers that have no entries, and returns them. Offsets do not change.
     #[cfg(feature = "io")]
     pub(crate) fn remove_empty(&mut self) -> Vec<LedgerId> {

@@ -323,6 +323,14 @@ impl ManagedLedger {
         self.with_chain(|chain| chain.locate(Place::after(position)).is_trimmed())
     }
 
+    /// As [`is_trimmed`](Self::is_trimmed), but false between the last trimmed entry and the first ledger. This topic has
+    /// never had an entry there.
+    #[doc(hidden)]
+    pub fn may_have_trimmed(&self, position: Position) -> bool {
+        self.is_trimmed(position)
+            && !self.with_chain(|chain| chain.trimmed_entries_precede(position))
+    }
+
     /// Whether trimming may have deleted an entry at or after this position. A reader that had read every deleted entry
     /// has missed none. That is not known if a version up to 0.1.1 did the last trim.
     pub fn may_have_missed(&self, next: Position) -> bool {

@@ -362,6 +362,25 @@ fn rejoin_continues_a_topic_whose_last_replicated_ledger_is_trimmed_meanwhile() 
 }
 
 #[test]
+fn restored_source_stops_for_a_topic_that_retention_had_emptied() {
+    let regions = Regions::new();
+    regions.run("topic retention --region west orders --time 0s --yes", 0);
+    regions.copy("west", "west.backup");
+    regions.send("orders", "east");
+    regions.copy("west.backup", "west");
+    // The other topics use up the lost ledger IDs, so `orders` now starts above east's watermark.
+    for topic in ["first", "second", "third", "fourth", "orders"] {
+        regions.run(&format!("publish --region west {topic} --input lines"), 0);
+    }
+    regions.run("replicate --from west --to east --all", 1);
+    let said = regions.run("rejoin --region west --remote east --yes", 0);
+    assert!(said.contains("has lost 5 entries"), "{said}");
+    regions.run("replicate --from west --to east --all", 0);
+    regions.run("verify --from west --to east", 0);
+    assert_eq!(regions.orders("east"), 15);
+}
+
+#[test]
 fn rejoin_finds_a_recreated_topic_under_its_mapped_name() {
     let regions = Regions::new();
     let publish = |topic| regions.run(&format!("publish --region west {topic} --input lines"), 0);

@@ -23,7 +23,9 @@ pub async fn fetch_entry(
 ) -> Result<Fetched, SourceError> {
     match topic.read_at(position).await {
         Ok(entry) => Ok(Fetched::Entry(entry.payload)),
-        Err(ReadError::NoSuchEntry { .. }) if topic.is_trimmed(position) => Ok(Fetched::Trimmed),
+        Err(ReadError::NoSuchEntry { .. }) if topic.may_have_trimmed(position) => {
+            Ok(Fetched::Trimmed)
+        }
         Err(ReadError::NoSuchEntry { .. }) => Ok(Fetched::Absent),
         Err(error @ ReadError::Closed { .. }) => Err(SourceError::closed(error)),
         Err(error) if error.lost().is_some() => Ok(Fetched::Lost(error.to_string().into())),
