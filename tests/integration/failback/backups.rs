@@ -42,6 +42,11 @@ struct World {
     skipped_since_backup: BTreeSet<String>,
     /// The topics that a seek has continued. `verify` then reports the copies of the lost messages.
     sought: BTreeSet<String>,
+    /// By region and topic, the lost messages that a rejoin has recorded in the cursor.
+    recorded: BTreeMap<(&'static str, String), BTreeSet<String>>,
+    /// Those of them whose topic a later restore has lost again. If the recreated topic needs no seek, no rejoin
+    /// records them again, and `verify` reports their copies.
+    forgotten: BTreeSet<String>,
 }
 
 #[tokio::test]
@@ -110,6 +115,8 @@ impl World {
             skipped: BTreeSet::new(),
             skipped_since_backup: BTreeSet::new(),
             sought: BTreeSet::new(),
+            recorded: BTreeMap::new(),
+            forgotten: BTreeSet::new(),
         };
         for name in [WEST, EAST] {
             world.open(name).await;
@@ -344,7 +351,11 @@ impl World {
             // The backup may be older than the rejoin that has counted the earlier ones.
             let only_there = among(&self.lost) - among(&self.lost_earlier)..=among(&self.lost);
             assert!(only_there.contains(&found.only_at_remote), "{found:?}: {copies:?}");
-            self.lost_earlier.extend(copies.into_iter().filter(|copy| self.lost.contains(copy)));
+            let recorded =
+                BTreeSet::from_iter(copies.into_iter().filter(|copy| self.lost.contains(copy)));
+            self.lost_earlier.extend(recorded.iter().cloned());
+            self.forgotten.retain(|message| !recorded.contains(message));
+            self.recorded.insert((from, found.topic.clone()), recorded);
         }
         done
     }
@@ -370,8 +381,9 @@ impl World {
                 let admin = self.admin(link);
                 let report = admin.verify(&topic, to, &*self.regions[to], || ()).await.unwrap();
                 let is_sought = self.sought.contains(&topic);
-                let unexpected =
-                    copies.iter().filter(|copy| is_sought && self.lost.contains(*copy));
+                let unexpected = copies.iter().filter(|copy| {
+                    self.forgotten.contains(*copy) || (is_sought && self.lost.contains(*copy))
+                });
                 let faults = lacking.len()..=lacking.len() + unexpected.count();
                 assert!(
                     faults.contains(&(report.faults() as usize)) && report.problems.is_empty(),
@@ -399,6 +411,11 @@ impl World {
         let newer = self.backed_up[name] + 1..=self.published;
         self.lost.extend(newer.map(|number| format!("{name} {number}")));
         self.open(name).await;
+        let kept = self.topics_of(name).await;
+        let lost_again = self
+            .recorded
+            .extract_if(.., |(region, topic), _| *region == name && !kept.contains(topic));
+        self.forgotten.extend(lost_again.flat_map(|(_, messages)| messages));
     }
 
     async fn open(&mut self, name: &'static str) {
