@@ -59,10 +59,16 @@ impl Shell {
         command
     }
 
+    /// Without `timeout`, which cannot pass SIGSTOP on.
+    pub(crate) fn direct_command(&self, line: &str) -> Command {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_georepl"));
+        command.args(line.split(' ')).current_dir(self.0.path());
+        command
+    }
+
     /// Starts a command that runs until the result is dropped.
     pub(crate) fn spawn(&self, line: &str) -> Background {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_georepl"));
-        Self::background(command.args(line.split(' ')).current_dir(self.0.path()))
+        Self::background(&mut self.direct_command(line))
     }
 
     pub(crate) fn background(command: &mut Command) -> Background {

@@ -9,6 +9,7 @@ mod growth;
 mod implied;
 mod machine;
 mod mode;
+mod own_acks;
 mod partition;
 mod report;
 mod step;

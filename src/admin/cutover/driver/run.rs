@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::super::attendance::Attendance;
 use super::super::mode::Request;
+use super::super::own_acks::OwnAcks;
 use super::super::report::{CutoverOptions, DowntimeEstimate};
 use crate::admin::Admin;
 use crate::error::Error;
@@ -67,6 +68,14 @@ pub(super) struct Progress {
     pub(super) remote_start: Option<Place>,
     /// So does this.
     pub(super) history: Option<History>,
+    pub(super) own_acks: OwnAcks,
+}
+
+impl Progress {
+    /// Forgets what was read. What the run has written stays written.
+    pub(super) fn start_over(&mut self) {
+        *self = Self { own_acks: std::mem::take(&mut self.own_acks), ..Self::default() };
+    }
 }
 
 /// The same place at the source and at the remote.

@@ -76,7 +76,7 @@ impl Partition<'_, '_> {
         let mut retries = Retries::default();
         while let Some(next) = next_step(&mut self.facts, self.run.request, phase) {
             let Next::Perform(step) = next else {
-                *self.progress = Progress::default();
+                self.progress.start_over();
                 continue;
             };
             let Err(mut error) = Box::pin(self.perform(step)).await else { continue };
@@ -204,6 +204,7 @@ impl Partition<'_, '_> {
             .survey_remote(
                 facts,
                 sync,
+                &mut progress.own_acks,
                 &mut self.readings,
                 self.positions.as_ref(),
                 self.anchor.as_ref(),
@@ -279,7 +280,13 @@ impl Partition<'_, '_> {
         };
         let handover = plan.run(sync, &mut self.subscriptions).await;
         self.tail = sync.take_tail();
-        handover
+        let handover = handover?;
+        if run.request.mode.writes() {
+            for (_, cost) in &handover.costs {
+                self.progress.own_acks.on_moved(&cost.subscription);
+            }
+        }
+        Ok(handover)
     }
 
     async fn correct(&mut self) -> Result<(), Error> {

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::super::facts::{Facts, RemoteSurvey, RemoteTopic, SourceState, Survey};
 use super::super::mode::{Scope, selects};
+use super::super::own_acks::OwnAcks;
 use super::run::Run;
 use crate::error::Error;
 use crate::source::pulsar::Notes;
@@ -73,11 +74,13 @@ impl Run<'_> {
         &self,
         facts: &Facts,
         sync: &mut PartitionSync,
+        own_acks: &mut OwnAcks,
         readings: &mut Readings,
         source: Option<&Positions>,
         anchor: Option<&AnchorState>,
     ) -> Result<RemoteSurvey, Error> {
         let clients = sync.clients(&readings.remote).await?;
+        clients.consumers.iter().for_each(|(name, _)| own_acks.on_application(name));
         let Some(mut state) = sync.remote_state(source, readings).await? else {
             return Ok(RemoteSurvey {
                 clients,
@@ -90,7 +93,9 @@ impl Run<'_> {
         for (name, synced) in
             anchor.map(|it| Notes::parse(&it.notes).subscriptions).unwrap_or_default()
         {
-            if let Some(departure) = Doubt::unrecorded(&synced) {
+            if let Some(departure) = Doubt::unrecorded(&synced)
+                && !own_acks.explain_consumer_of(&name)
+            {
                 state.departures.entry(name).or_insert(departure);
             }
         }

@@ -59,7 +59,8 @@ impl Waiting {
 impl Drop for Waiting {
     fn drop(&mut self) {
         if self.child.try_wait().unwrap().is_none() {
-            georepl_tests::signal(self.child.id(), "TERM");
+            // A failed test may have left the process stopped.
+            ["CONT", "TERM"].iter().for_each(|name| georepl_tests::signal(self.child.id(), name));
             self.child.wait().unwrap();
         }
     }
@@ -138,6 +139,36 @@ fn loss_after_ready_is_no_go_and_ends_the_next_run_before_ready() {
     assert!(!is_go && said.contains("would-lose"), "{said}");
     assert!(!route.wait(&topic).is_ready());
     assert_eq!(route.blocked(" --rehearse"), ["would-lose"]);
+}
+
+#[test]
+fn waiting_does_not_take_its_own_acknowledgements_for_a_consumer_at_the_remote() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    route.admin(format!("subscribe {topic} app"));
+    route.produce(&topic, 0..6);
+    let following = route.follow_subscriptions(&topic);
+    route.arrive(&topic, 0..6);
+    // A rehearsal reads batches in the same way.
+    SHARED.java(format!("consume east {topic} app --count 1 --no-ack"));
+    let line = route.line("cutover --wait --confirm --timeout 300s", &topic);
+    let waiting = Waiting::start(route.shell.direct_command(&line));
+    assert!(waiting.is_ready(), "{:?}", waiting.answer());
+
+    // The cut-over carries the first advance before the replication's sync does.
+    following.signal("STOP");
+    route.consume(&topic, "app --count 2");
+    until("the first advance", || (route.backlog("east", &topic) == 4).then_some(()));
+    // The sync finds the second advance first, after an unload has reset the counters.
+    georepl_tests::signal(waiting.child.id(), "STOP");
+    route.consume(&topic, "app --count 2");
+    route.admin(format!("unload {topic}"));
+    following.signal("CONT");
+    route.until_noted(&topic, "remote_use");
+    georepl_tests::signal(waiting.child.id(), "CONT");
+
+    waiting.confirm().go();
+    assert_eq!(route.deliveries("east", &topic, "app"), [4, 5]);
 }
 
 #[test]
