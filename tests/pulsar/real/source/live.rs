@@ -164,7 +164,8 @@ fn waiting_does_not_take_its_own_acknowledgements_for_a_consumer_at_the_remote()
     route.consume(&topic, "app --count 2");
     route.admin(format!("unload {topic}"));
     following.signal("CONT");
-    route.until_noted(&topic, "remote_use");
+    // A hold blocks the cut-over only if the sync reports a consumer.
+    ["remote_use", "consumed"].iter().for_each(|word| route.until_noted(&topic, word));
     georepl_tests::signal(waiting.child.id(), "CONT");
 
     waiting.confirm().go();
