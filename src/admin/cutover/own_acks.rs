@@ -13,7 +13,7 @@ pub(super) struct OwnAcks {
 }
 
 impl OwnAcks {
-    /// A pass has moved the subscription.
+    /// A pass has sent acknowledgements to the subscription.
     pub(super) fn on_moved(&mut self, subscription: &str) {
         self.moved.insert(subscription.to_owned());
     }

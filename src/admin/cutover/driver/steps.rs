@@ -280,13 +280,10 @@ impl Partition<'_, '_> {
         };
         let handover = plan.run(sync, &mut self.subscriptions).await;
         self.tail = sync.take_tail();
-        let handover = handover?;
-        if run.request.mode.writes() {
-            for (_, cost) in &handover.costs {
-                self.progress.own_acks.on_moved(&cost.subscription);
-            }
+        for subscription in sync.take_acknowledged() {
+            self.progress.own_acks.on_moved(&subscription);
         }
-        Ok(handover)
+        handover
     }
 
     async fn correct(&mut self) -> Result<(), Error> {

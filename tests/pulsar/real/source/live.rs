@@ -173,6 +173,29 @@ fn waiting_does_not_take_its_own_acknowledgements_for_a_consumer_at_the_remote()
 }
 
 #[test]
+fn waiting_heeds_a_consumer_at_the_remote_that_its_passes_have_missed() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    route.admin(format!("subscribe {topic} app"));
+    route.produce(&topic, 0..6);
+    let _following = route.follow_subscriptions(&topic);
+    route.arrive(&topic, 0..6);
+    let line = route.line("cutover --wait --confirm --timeout 300s", &topic);
+    let waiting = Waiting::start(route.shell.direct_command(&line));
+    assert!(waiting.is_ready(), "{:?}", waiting.answer());
+
+    georepl_tests::signal(waiting.child.id(), "STOP");
+    SHARED.java(format!("consume east {topic} app --count 2"));
+    route.admin(format!("clear {topic} app"));
+    ["remote_use", "consumed"].iter().for_each(|word| route.until_noted(&topic, word));
+    georepl_tests::signal(waiting.child.id(), "CONT");
+
+    let (is_go, said) = waiting.confirm().answer();
+    assert!(!is_go && said.contains("has had a consumer at the remote"), "{said}");
+    assert_eq!(route.deliveries("east", &topic, "app"), [2, 3, 4, 5]);
+}
+
+#[test]
 fn one_consumer_moves_first_and_the_rest_follows() {
     let route = Route::new(&SHARED);
     let topic = route.with_holes();

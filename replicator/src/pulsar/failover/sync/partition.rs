@@ -1,6 +1,6 @@
 //! What georepl's own replications and cut-overs ask of a sync, beyond its released methods.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
@@ -135,6 +135,11 @@ impl PartitionSync {
             self.0.state.found.census.as_mut().map(|census| std::mem::take(&mut census.tail));
         let last = self.0.state.latest.as_ref().and_then(|remote| remote.ledgers.last());
         tail.filter(|it| it.last() == last).unwrap_or_default()
+    }
+
+    /// The subscriptions to which the handovers since the last call have sent acknowledgements, also those that have failed.
+    pub fn take_acknowledged(&mut self) -> BTreeSet<String> {
+        std::mem::take(&mut self.0.state.acknowledged)
     }
 
     /// As [`SubscriptionSync::settle`].

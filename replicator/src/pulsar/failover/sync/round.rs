@@ -490,9 +490,12 @@ impl Round {
             Action::Send | Action::SendAsConsumer if position.is_none() => {
                 return Some(Step::Create(name));
             }
-            Action::Send => return Some(Step::Acknowledge { name, acks, as_consumer: false }),
-            Action::SendAsConsumer => {
-                return Some(Step::Acknowledge { name, acks, as_consumer: true });
+            action @ (Action::Send | Action::SendAsConsumer) => {
+                if self.purpose.is_cutover {
+                    facts.state.acknowledged.insert(name.clone());
+                }
+                let as_consumer = matches!(action, Action::SendAsConsumer);
+                return Some(Step::Acknowledge { name, acks, as_consumer });
             }
             Action::GiveUp => {
                 PulsarError::Unfit("the remote's cursor does not show the acknowledgements".into())

@@ -3,7 +3,7 @@
 //! A remote that was restored from a snapshot gives the positions of its lost copies to other messages. A sync that kept
 //! its knowledge of those copies would acknowledge messages that no consumer has had.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use georepl_cursor::{Place, Position};
@@ -49,6 +49,8 @@ pub(super) struct State {
     pub(super) overflows: BTreeMap<String, Overflow>,
     /// Whether each of the subscriptions that only the remote has is an application's, and has no consumer.
     pub(super) is_abandoned: BTreeMap<String, bool>,
+    /// The subscriptions to which a cut-over's rounds have sent acknowledgements, whatever the response was.
+    pub(super) acknowledged: BTreeSet<String>,
 }
 
 #[cfg_attr(test, derive(Clone))]
