@@ -1,4 +1,4 @@
-# docker build -f Containerfile -t georepl:0.1.5 .
+# docker build -f Containerfile -t georepl:0.2.0 .
 FROM rust:1.100-slim-bookworm AS build
 WORKDIR /src
 COPY . .

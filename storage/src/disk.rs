@@ -168,10 +168,10 @@ impl Disk for DirectoryDisk {
         self.opened.lock().insert(name.to_owned(), FileId::of(&file)?);
         #[cfg(target_os = "linux")]
         if name.ends_with(".entries") {
-            let backend = FileBackend::new(file.try_clone()?)?;
+            let backend = FileBackend::new(file.try_clone()?);
             return Ok(Box::new(writeback::EarlyWriteback { backend, file }));
         }
-        Ok(Box::new(FileBackend::new(file)?))
+        Ok(Box::new(FileBackend::new(file)))
     }
 
     fn locate(&self, name: &str) -> PathBuf {

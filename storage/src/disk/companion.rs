@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use parking_lot::RwLock;
-use redb::{StorageBackend, WriteTransaction};
+use redb::{BackendError, StorageBackend, WriteTransaction};
 
 use super::error::{OpenFileError, Remedy, refusal};
 use super::watched::{Watch, WatchedFile, prepare};
@@ -105,9 +105,9 @@ impl CompanionFile {
         }
     }
 
-    fn with<R>(&self, run: impl FnOnce(&WatchedFile) -> io::Result<R>) -> io::Result<R> {
+    fn with<R>(&self, run: impl FnOnce(&WatchedFile) -> Result<R, BackendError>) -> io::Result<R> {
         let result = match &*self.file.read() {
-            Some(file) => run(file),
+            Some(file) => run(file).map_err(io::Error::from),
             None => Err(io::Error::other("the file is closed")),
         };
         result.map_err(|error| io::Error::other(format!("{}: {error}", self.name)))

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use redb::{
-    Builder, Database, Durability, ReadTransaction, ReadableDatabase, ReadableTable,
-    TableDefinition, TableError, WriteTransaction,
+    Builder, CompactionMode, Database, Durability, ReadTransaction, ReadableDatabase,
+    ReadableTable, TableDefinition, TableError, WriteTransaction,
 };
 
 use super::companion::{Companion, CompanionFile};
@@ -244,7 +244,7 @@ impl DatabaseFile {
             commit(database, |_| Ok(((), Changed::Something)))?;
             // A compaction that is cut short needs a repair, which refuses the whole file for one bit that has flipped.
             database.check_integrity()?;
-            Ok(database.compact()?)
+            Ok(database.compact(CompactionMode::Balanced)?)
         });
         self.is_compacting.store(false, Ordering::Relaxed);
         drop(slot);

@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 
 use super::Presence;
 
@@ -30,10 +30,10 @@ pub(super) struct WatchedFile {
 }
 
 impl WatchedFile {
-    fn watched<R>(&self, result: io::Result<R>) -> io::Result<R> {
+    fn watched<R>(&self, result: Result<R, BackendError>) -> Result<R, BackendError> {
         // No more space, or no more for this user, or in a file of this process.
         let full = [ErrorKind::StorageFull, ErrorKind::QuotaExceeded, ErrorKind::FileTooLarge];
-        if result.as_ref().is_err_and(|error| full.contains(&error.kind())) {
+        if matches!(&result, Err(BackendError::Io(error)) if full.contains(&error.kind())) {
             self.watch.full.store(true, Ordering::Relaxed);
         }
         result
@@ -41,20 +41,20 @@ impl WatchedFile {
 }
 
 impl StorageBackend for WatchedFile {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.backend.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.backend.read(offset, out)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         // Not limited: what is not written takes no space.
         self.watched(self.backend.set_len(len))
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         let result = self.backend.sync_data();
         if result.is_err() {
             self.watch.sync_failed.store(true, Ordering::Relaxed);
@@ -62,16 +62,16 @@ impl StorageBackend for WatchedFile {
         self.watched(result)
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         if offset + data.len() as u64 > self.watch.bytes_max.load(Ordering::Relaxed)
             && !self.watch.is_recovering.load(Ordering::Relaxed)
         {
-            return self.watched(Err(ErrorKind::StorageFull.into()));
+            return self.watched(Err(io::Error::from(ErrorKind::StorageFull).into()));
         }
         self.watched(self.backend.write(offset, data))
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.backend.close()
     }
 }
@@ -80,7 +80,7 @@ impl StorageBackend for WatchedFile {
 pub(super) fn prepare(file: &WatchedFile, presence: Presence) -> io::Result<()> {
     if file.len()? > 0 {
         // Another process may have died with changes that the system has not written, or could not write.
-        file.sync_data().map_err(|error| {
+        file.sync_data().map_err(io::Error::from).map_err(|error| {
             io::Error::other(format!("fsync failed ({error}): {AFTER_A_FAILED_SYNC}"))
         })?;
     }
@@ -109,5 +109,5 @@ fn clear_unfinished(file: &WatchedFile) -> io::Result<()> {
         }
         offset += bytes as u64;
     }
-    if length > 0 { file.set_len(0) } else { Ok(()) }
+    if length > 0 { Ok(file.set_len(0)?) } else { Ok(()) }
 }

@@ -1,11 +1,10 @@
 //! Starts the writeback of large writes at once, so that the disk works while a commit is still being copied.
 
 use std::fs::File;
-use std::io;
 use std::num::NonZeroU64;
 
-use redb::StorageBackend;
 use redb::backends::FileBackend;
+use redb::{BackendError, StorageBackend};
 use rustix::fs::{Advice, fadvise};
 
 /// A smaller write is the end of a commit, or all of it, so its sync follows at once.
@@ -19,23 +18,23 @@ pub(super) struct EarlyWriteback {
 }
 
 impl StorageBackend for EarlyWriteback {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.backend.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.backend.read(offset, out)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.backend.set_len(len)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.backend.sync_data()
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.backend.write(offset, data)?;
         if let Some(len) =
             NonZeroU64::new(data.len() as u64).filter(|it| it.get() >= WRITE_BYTES_MIN)
@@ -47,7 +46,7 @@ impl StorageBackend for EarlyWriteback {
         Ok(())
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.backend.close()
     }
 }

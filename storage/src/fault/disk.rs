@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use fastrand::Rng;
 use parking_lot::Mutex;
-use redb::{DatabaseError, StorageBackend};
+use redb::{BackendError, DatabaseError, StorageBackend};
 use tokio::sync::watch;
 
 use crate::disk::{Disk, Presence};
@@ -275,7 +275,7 @@ impl CrashFile {
         &self,
         kind: Option<DiskFault>,
         run: impl FnOnce(&mut Content, Option<u64>) -> io::Result<R>,
-    ) -> io::Result<R> {
+    ) -> Result<R, BackendError> {
         let mut state = self.disk.state.lock();
         let state = &mut *state;
         if kind == Some(DiskFault::Sync) {
@@ -288,7 +288,7 @@ impl CrashFile {
             }
         }
         if *state.power.borrow() == Power::Off {
-            return Err(powerless());
+            return Err(powerless().into());
         }
         let content = state.files.get_mut(&self.name);
         let content = content.filter(|content| content.opening == self.opening);
@@ -298,18 +298,18 @@ impl CrashFile {
             if kind == Some(DiskFault::Sync) {
                 content.unsynced.clear();
             }
-            return Err(io::Error::other("the disk was told to fail"));
+            return Err(io::Error::other("the disk was told to fail").into());
         }
-        run(content, state.space_bytes)
+        Ok(run(content, state.space_bytes)?)
     }
 }
 
 impl StorageBackend for CrashFile {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.with(None, |content, _| Ok(content.shown.len() as u64))
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.with(Some(DiskFault::Read), |content, _| {
             let start = usize::try_from(offset).map_err(io::Error::other)?;
             let found = content.shown.get(start..start + out.len());
@@ -318,14 +318,14 @@ impl StorageBackend for CrashFile {
         })
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.with(None, |content, _| {
             content.change(Change::Length(usize::try_from(len).map_err(io::Error::other)?));
             Ok(())
         })
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.with(Some(DiskFault::Sync), |content, _| {
             for change in std::mem::take(&mut content.unsynced) {
                 change.apply(&mut content.durable);
@@ -334,7 +334,7 @@ impl StorageBackend for CrashFile {
         })
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.with(Some(DiskFault::Write), |content, space_bytes| {
             let end = offset + data.len() as u64;
             if space_bytes.is_some_and(|space| end > space) {

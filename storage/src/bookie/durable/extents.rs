@@ -138,7 +138,7 @@ impl FreeList {
         deleted: &mut Deleted,
     ) -> Result<(), redb::Error> {
         let (mut table, id) = (index.open_table(EXTENTS)?, ledger.get());
-        let mut rows = table.extract_from_if((id, 0)..=(id, u64::MAX), |_, _| true)?;
+        let mut rows = table.extract_if((id, 0)..=(id, u64::MAX), |_, _| true)?;
         while !deleted.is_full()
             && let Some(row) = rows.next()
         {

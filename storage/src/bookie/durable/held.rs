@@ -112,7 +112,7 @@ pub(super) fn forget(
     rows_max: usize,
 ) -> Result<usize, redb::StorageError> {
     let mut forgotten = 0;
-    for row in table.extract_from_if(groups(ledger), |_, _| true)?.take(rows_max) {
+    for row in table.extract_if(groups(ledger), |_, _| true)?.take(rows_max) {
         row?;
         forgotten += 1;
     }

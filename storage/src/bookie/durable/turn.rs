@@ -90,7 +90,7 @@ impl Deleted {
         ledger: LedgerId,
     ) -> Result<u64, redb::StorageError> {
         let mut bytes = 0;
-        for row in table.extract_from_if(rows_of(ledger), |_, _| true)?.take(self.rows_left()) {
+        for row in table.extract_if(rows_of(ledger), |_, _| true)?.take(self.rows_left()) {
             bytes += row?.1.value().len() as u64;
             self.rows += 1;
         }
