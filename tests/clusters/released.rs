@@ -1,4 +1,4 @@
-//! A region that the released build created on BookKeeper.
+//! A region that a release created on BookKeeper.
 
 use std::sync::Arc;
 
@@ -12,10 +12,10 @@ use georepl_tests::rig::{Rig, text, zk};
 use super::User;
 
 /// Loads the released znodes into ZooKeeper and the released entries into the bookies.
-async fn restore(rig: &Rig) -> Result<(), Box<dyn std::error::Error>> {
+async fn restore(rig: &Rig, release: &str) -> Result<(), Box<dyn std::error::Error>> {
     let client = rig.client().await;
     let open = zk::CreateMode::Persistent.with_acls(zk::Acls::anyone_all());
-    for znode in rows("znodes.jsonl") {
+    for znode in rows(&format!("{release}znodes.jsonl")) {
         client.create(&text(&znode["path"]), &bytes(&znode["data"]), &open).await?;
     }
     let storage = Storage::bookkeeper(BookKeeperConfig::new(rig.uri())).await?;
@@ -23,7 +23,7 @@ async fn restore(rig: &Rig) -> Result<(), Box<dyn std::error::Error>> {
     while storage.store().allocate_ledger_id().await? < LedgerId(20) {}
     let responses = Arc::new(Mailbox::<Response>::new());
     let sink: Arc<dyn CompletionSink> = responses.clone();
-    for row in rows("ledgers.jsonl") {
+    for row in rows(&format!("{release}ledgers.jsonl")) {
         let (ledger, mut length) = (LedgerId(row["ledger"].as_u64().ok_or("no ID")?), 0);
         for (id, payload) in (0..).zip(row["entries"].as_array().ok_or("no entries")?) {
             let payload = bytes(payload);
@@ -46,11 +46,22 @@ async fn restore(rig: &Rig) -> Result<(), Box<dyn std::error::Error>> {
 
 #[test]
 fn released_region_opens_and_resumes_its_replication() {
+    open_and_resume("");
+}
+
+#[test]
+#[ignore = "slow: .ci/full servers"]
+fn released_region_of_the_last_version_opens_and_resumes_its_replication() {
+    open_and_resume("0.1.5/");
+}
+
+/// `release` is the directory of its fixtures.
+fn open_and_resume(release: &str) {
     // The ledger IDs of the fixture would collide on the shared cluster.
     let rig = Rig::up(&["--ids", "bk", "--no-autorecovery"]);
-    tokio::runtime::Runtime::new().unwrap().block_on(restore(&rig)).unwrap();
+    tokio::runtime::Runtime::new().unwrap().block_on(restore(&rig, release)).unwrap();
     let (user, west) = (User::new(), rig.uri().to_string());
-    unpack("cluster-remote.tar.gz", user.home.path());
+    unpack(&format!("{release}cluster-remote.tar.gz"), user.home.path());
 
     // A bookie counts as wiped until a repair, unless its cookie happens to get the fixture's zxid.
     let status = user.run(&["status", "--region", &west, "--json"]).stdout;

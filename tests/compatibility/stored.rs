@@ -126,3 +126,52 @@ fn stored_loss_is_reported_with_the_remotes_address_and_a_stored_resend_is_compl
     regions.stdout("replicate --from west --to north lost");
     assert_eq!(regions.stdout("consume --region north lost"), "one\ntwo\n");
 }
+
+#[test]
+fn rejoined_source_continues_under_its_mapping_and_a_stored_conflict_blocks() {
+    let regions = Regions::of("0.1.5/restored.tar.gz");
+    let all = "one\nlost\nalso lost\ntwo\nthree\n";
+    regions.stdout("replicate --from west --to east orders");
+    assert_eq!(regions.stdout("consume --region east shop/eu/orders"), all);
+    regions.stdout("verify --from west --to east orders");
+
+    let why = regions.command("why --region west").output().expect("the binary runs");
+    assert!(String::from_utf8_lossy(&why.stdout).contains("rejoin --remote north"), "{why:?}");
+    regions.stdout("rejoin --region west --remote north --to north --yes");
+    regions.stdout("replicate --from west --to north orders");
+    assert_eq!(regions.stdout("consume --region north orders"), all);
+}
+
+#[test]
+fn refilled_pair_exchanges_its_backlogs_once() {
+    let regions = Regions::of("0.1.5/refilled.tar.gz");
+    regions.stdout("replicate --from west --to east orders");
+    regions.stdout("replicate --from east --to west orders");
+    for region in ["west", "east"] {
+        let messages = regions.stdout(&format!("consume --region {region} orders"));
+        let mut messages = Vec::from_iter(messages.lines());
+        messages.sort_unstable();
+        assert_eq!(messages, ["east one", "east two", "west one", "west three", "west two"]);
+    }
+}
+
+#[test]
+fn autorecovery_keeps_its_settings_and_refills_a_renewed_bookie() {
+    let regions = Regions::of("0.1.5/repairing.tar.gz");
+    let status = regions.command("autorecovery status --region west --json").output().unwrap();
+    let status: serde_json::Value = serde_json::from_slice(&status.stdout).unwrap();
+    assert!(status["enabled"] == false && status["lost_bookie_delay_seconds"] == 600, "{status}");
+    regions.stdout("autorecovery enable --region west");
+    assert!(regions.stdout("autorecovery run --region west --once").contains("repaired 1 ledger"));
+    regions.stdout("ledger check --region west");
+    assert_eq!(regions.stdout("consume --region west kept"), "one\ntwo\nthree\nfour\nfive\n");
+}
+
+#[test]
+fn migrated_region_survives_the_loss_of_its_original_metadata_file() {
+    for regions in Regions::all() {
+        let messages = regions.stdout("consume --region west orders");
+        std::fs::remove_file(regions.0.path().join("west/metadata.redb")).unwrap();
+        assert_eq!(regions.stdout("consume --region west orders"), messages);
+    }
+}

@@ -78,6 +78,15 @@ fn killed_brokers_lose_and_repeat_nothing() {
     assert_eq!(launcher::count(directory).unwrap(), TOPICS * messages);
 }
 
+#[test]
+fn brokers_continue_from_the_checkpoints_of_the_last_release() {
+    let directory = tempfile::tempdir().unwrap();
+    georepl_tests::released::unpack("0.1.5/own-log.tar.gz", directory.path());
+    assert_eq!(launcher::count(directory.path()).unwrap(), 2 * 10);
+    launcher::run(directory.path(), 2, 15, &command).unwrap();
+    assert_eq!(launcher::count(directory.path()).unwrap(), 2 * 15);
+}
+
 struct Fixture {
     directory: PathBuf,
     store: Mutex<Option<Arc<Store>>>,
