@@ -97,8 +97,8 @@ pub use listing::{topic_exists, topics};
 #[cfg(feature = "io")]
 pub use managed_ledger::{
     AppendError, BacklogFull, BacklogQuota, BeyondQuota, ChangeError, CloseError, Entry, Expired,
-    Lost, ManagedLedger, ManagedLedgerConfig, OpenError, ROLLOVER_AGE, ReadError, Refusal,
-    Retention,
+    LEDGER_BYTES_MIN, Lost, ManagedLedger, ManagedLedgerConfig, OpenError, ROLLOVER_AGE, ReadError,
+    Refusal, Retention,
 };
 #[cfg(feature = "io")]
 pub use names::{InvalidName, NAME_BYTES_MAX, OWN_CURSORS, check_topic_name};

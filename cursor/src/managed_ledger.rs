@@ -51,7 +51,7 @@ use tokio::task::JoinSet;
 
 pub use append::{AppendBatch, AppendPermit};
 pub use backlog::WeakManagedLedger;
-pub use config::ManagedLedgerConfig;
+pub use config::{LEDGER_BYTES_MIN, ManagedLedgerConfig};
 pub use error::{
     AppendError, BacklogFull, ChangeError, CloseError, Lost, OpenError, ReadError, Refusal,
 };
@@ -469,11 +469,12 @@ impl Inner {
     }
 
     fn send_to_current(&self, state: &mut State) -> Sent {
+        let bytes_max = self.ledger_bytes_max(state);
         let Some(current) = &mut state.current else { return Sent::All };
         if current.progress != Progress::Writing {
             return Sent::All;
         }
-        let (entries_max, bytes_max) = self.ledger_limits(current, state.chain.ledgers().len());
+        let entries_max = self.ledger_entries_max(current, state.chain.ledgers().len());
         let room = (
             entries_max.saturating_sub(current.entries_sent).max(1),
             bytes_max.saturating_sub(current.bytes_sent).max(1),

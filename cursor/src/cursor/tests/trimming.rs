@@ -235,3 +235,27 @@ async fn what_is_deleted_under_a_reader_moves_it_no_further_than_it_is() {
     Registered::trimmed(reader.clone(), Offset::new(8));
     assert_eq!(state(&reader), (Offset::new(9), 1));
 }
+
+#[tokio::test]
+async fn retention_size_bounds_the_topic_and_a_backlog_adds_few_ledgers() {
+    const MIB: u64 = 1 << 20;
+    let region = Region::new();
+    let retention = Retention { time: None, bytes: Some(MIB) };
+    let topic =
+        region.topic_with(crate::ManagedLedgerConfig { retention, ..Default::default() }).await;
+    let (cursor, payload) = (cursor(&topic).await, bytes::Bytes::from(vec![7; 256 << 10]));
+    for _ in 0..400 {
+        topic.append(payload.clone()).await.unwrap();
+    }
+    let stats = topic.internal_stats();
+    assert_eq!(stats.total_size, 100 * MIB, "a backlog is never deleted");
+    assert!(stats.ledgers.len() < 70, "{} ledgers", stats.ledgers.len());
+
+    for round in 0..40 {
+        cursor.mark_delete(topic.append(payload.clone()).await.unwrap()).await.unwrap();
+        topic.trim().await.unwrap();
+        let limit = if round < 20 { 5 * MIB } else { 3 * MIB };
+        let kept = topic.internal_stats().total_size;
+        assert!((MIB..=limit).contains(&kept), "{kept} bytes in round {round}");
+    }
+}
