@@ -221,7 +221,9 @@ impl Admin {
                     warnings.push(Finding::new("bookies", detail));
                 }
                 marked.extend(region.client().marked().await.map_err(Error::other)?);
-                warnings.extend(replicas.warning.iter().map(|it| Finding::new("replicas", it)));
+                let missing =
+                    replicas.warning.clone().into_iter().chain(region.store().disk_warning());
+                warnings.extend(missing.map(|warning| Finding::new("replicas", warning)));
             }
             #[cfg(feature = "pulsar")]
             if let Some(source) = self.source().pulsar() {

@@ -220,14 +220,14 @@ impl Owner {
         Err(failure)
     }
 
-    /// Also fails if the metadata file was removed or replaced. The region is still readable then.
+    /// Also fails if both metadata files were removed or replaced. The region is still readable then.
     pub(super) fn writable(&self) -> Result<(), Failure> {
         self.in_place()?;
         let Some(Misplaced::Metadata(file)) = self.region()?.misplaced() else { return Ok(()) };
         let (file, process, region) = (file.display(), std::process::id(), self.name());
         Err(Failure::failed(format!(
-            "{file} was removed or replaced while process {process} owned region {region}, which is \
-             now read-only; move the file back, or stop that process and restore the whole region"
+            "{file} and its mirror were removed or replaced while process {process} owned region \
+             {region}, which is now read-only; move one of them back, or stop that process and restore the whole region"
         )))
     }
 

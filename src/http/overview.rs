@@ -68,6 +68,8 @@ pub(super) async fn get(app: App, Query(selection): Query<Selection>) -> Result<
     warnings.extend(dropped.iter().filter_map(warn_if_recent));
     let replicas = admin.manager().source_region().map(|region| region.replica_health());
     warnings.extend(replicas.and_then(|health| health.warning.clone()));
+    let store = admin.manager().source_region().map(|region| region.store());
+    warnings.extend(store.and_then(|store| store.disk_warning()));
     warnings.extend(not_ready(&app).map(|why| format!("Not ready: {why}")));
     warnings.extend(app.probe.error.lock().as_ref().map(|it| format!("Metadata store: {it}")));
     let groups = group(matching.iter().filter_map(|it| it.finding.as_deref()));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
-use georepl_cursor::{EntryCache, ManagedLedgerConfig};
+use georepl_cursor::{EntryCache, LEDGER_BYTES_MIN, ManagedLedgerConfig};
 use georepl_replicator::EmbeddedTopicConfig;
 use georepl_storage::autorecovery;
 use georepl_storage::fault::FaultTransport;
@@ -166,7 +166,7 @@ impl RegionBuilder {
     /// Opens or creates the region in a directory. The directory stays locked until the last handle
     /// to the region, its topics and their ledgers is dropped.
     ///
-    /// The region opens without bookies whose files are unusable, if enough remain for an ensemble,
+    /// The opening repairs the damage of any one file. The region opens without bookies whose files are unusable, if enough remain for an ensemble,
     /// or if fewer than an ack quorum are missing, so that every entry has a replica.
     /// [`Region::missing`] lists them.
     ///
@@ -198,6 +198,7 @@ impl RegionBuilder {
             }
             let sizes = quorums::stored(&store, self.settings.ledgers.sizes).await?;
             self.settings.ledgers.sizes = sizes;
+            self.settings.ledgers.ledger_bytes_min.get_or_insert(LEDGER_BYTES_MIN);
             // If reads took turns, the kernel's read-ahead would fetch every replica from the disk.
             if self.settings.client.read_run_entries == 1 {
                 self.settings.client.read_run_entries = u32::MAX;
@@ -284,15 +285,23 @@ pub(super) struct Held {
 
 /// Takes hold of a directory, and opens the metadata in it.
 pub(super) async fn hold(path: &Path, wanted: Wanted) -> Result<Held, OpenRegionError> {
-    let held = {
-        let path = path.to_owned();
+    let lock = async || {
+        let (path, wanted) = (path.to_owned(), wanted.clone());
         let opening = spawn_blocking(move || {
             let held = lock_directory(&path, &wanted)?;
             held.check_links()?;
+            held.make_private_once();
             held.record_links();
             Ok::<_, OpenRegionError>(held)
         });
-        opening.await.expect("opening a directory does not panic")?
+        opening.await.expect("opening a directory does not panic")
+    };
+    let held = match lock().await {
+        Err(damage @ (OpenRegionError::Damaged { .. } | OpenRegionError::ManifestGone { .. })) => {
+            identity::repair_manifest(path, damage).await?;
+            lock().await?
+        }
+        held => held?,
     };
     let manifest = held.manifest.clone();
     let disk = Arc::new(HeldDisk::new(held));

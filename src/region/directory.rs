@@ -2,23 +2,25 @@
 //!
 //! | file | what it is |
 //! |---|---|
-//! | `region.json` | the manifest: format, name, bookies, and a digest of them; written first, and never changed |
+//! | `region.json` | the manifest: format, name, bookies, and a digest of them; written first, and restored from the metadata if it is lost |
 //! | `lock` | locked as long as any file of the region is open; the lock dies with the process |
-//! | `metadata.redb`, `bookie-ID.redb`, `bookie-ID.entries` | what the region holds |
+//! | `metadata.redb`, `metadata-mirror.redb`, `bookie-ID.redb`, `bookie-ID.entries` | what the region holds |
 //! | `links.owner` | which directory may open the files behind symbolic links |
 //! | `socket` | where the process that holds it may serve others |
 
 mod links;
+mod manifest;
 
-use std::fs::{self, File, OpenOptions, TryLockError};
+use std::fs::{self, File, TryLockError};
 use std::io::{self, Read, Seek, Write};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use georepl_storage::{DirectoryDisk, Disk, FileId, Presence};
+use georepl_storage::{DirectoryDisk, Disk, FileId, METADATA_FILES, Presence, open_private};
 use redb::{DatabaseError, StorageBackend};
-use serde::{Deserialize, Serialize};
 
+use self::manifest::{MANIFEST, MANIFEST_UNFINISHED, write_manifest};
+pub(super) use self::manifest::{Manifest, is_name, read_manifest};
 use super::error::OpenRegionError;
 
 /// What to do if a region does not exist.
@@ -31,29 +33,8 @@ pub enum Absent {
     Refuse,
 }
 
-/// The version of the directory's layout. Another one is refused by name.
-const FORMAT: u64 = 2;
-
-const MANIFEST: &str = "region.json";
-const MANIFEST_UNFINISHED: &str = "region.json.new";
 const LOCK: &str = "lock";
 const SOCKET: &str = "socket";
-const METADATA: &str = "metadata.redb";
-
-/// What a region says of itself.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Manifest {
-    format: u64,
-    pub(super) name: String,
-    pub(super) bookies: Vec<String>,
-    digest: u32,
-}
-
-/// Whether a region may be called so.
-pub(super) fn is_name(name: &str) -> bool {
-    let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
-    !name.is_empty() && name.chars().all(allowed)
-}
 
 /// A directory that this process holds.
 #[derive(Debug)]
@@ -70,25 +51,6 @@ pub(super) struct Wanted {
     pub(super) name: Option<String>,
     pub(super) bookies: usize,
     pub(super) absent: Absent,
-}
-
-impl Manifest {
-    pub(super) fn new(name: &str, bookies: usize) -> Result<Self, OpenRegionError> {
-        if !is_name(name) {
-            return Err(OpenRegionError::InvalidName { name: name.to_owned() });
-        }
-        let bookies = (1..=bookies).map(|n| format!("{name}-bookie-{n}")).collect();
-        let manifest = Self { format: FORMAT, name: name.to_owned(), bookies, digest: 0 };
-        Ok(Self { digest: manifest.digest(), ..manifest })
-    }
-
-    /// CRC32C over the names, each with a line's end.
-    fn digest(&self) -> u32 {
-        let names = std::iter::once(&self.name).chain(&self.bookies);
-        names.fold(0, |digest, name| {
-            crc32c::crc32c_append(crc32c::crc32c_append(digest, name.as_bytes()), b"\n")
-        })
-    }
 }
 
 impl Directory {
@@ -138,6 +100,11 @@ impl Directory {
         }
     }
 
+    /// See [`DirectoryDisk::make_private_once`]. Blocks.
+    pub(super) fn make_private_once(&self) {
+        DirectoryDisk::new(&self.path).make_private_once(&[".", MANIFEST, LOCK, links::RECORD]);
+    }
+
     /// Whether it is where it was: neither renamed nor removed, nor replaced by another one.
     fn is_in_place(&self) -> bool {
         FileId::of(&self.lock).is_ok_and(|held| FileId::at(&lock_in(&self.path)) == Some(held))
@@ -180,6 +147,28 @@ impl Directory {
     }
 }
 
+/// A locked directory whose manifest is missing or damaged.
+pub(super) struct WithoutManifest {
+    path: PathBuf,
+    _lock: File,
+}
+
+impl WithoutManifest {
+    /// Refuses a copy that shares linked files with its original. Blocks.
+    pub(super) fn lock(path: &Path) -> Result<Self, OpenRegionError> {
+        let lock = lock(path)?;
+        links::check(path).map_err(|refusal| disk(path, "open", refusal))?;
+        Ok(Self { path: path.to_owned(), _lock: lock })
+    }
+
+    /// Blocks.
+    pub(super) fn write(self, manifest: &Manifest) -> Result<(), OpenRegionError> {
+        // Without a record of the links, a manifest that is newer than the linked files marks a copy.
+        let written = links::record(&self.path).and_then(|()| write_manifest(&self.path, manifest));
+        written.map_err(|error| disk(&self.path, "repair the manifest in", error))
+    }
+}
+
 /// The files of a region. Whoever has one open, or could open it again, shares this, and with it the directory is held:
 /// a topic that outlives its region still writes.
 #[derive(Debug)]
@@ -194,7 +183,7 @@ pub(super) struct HeldDisk {
 pub enum Misplaced {
     /// Its directory, which was renamed, removed or replaced.
     Directory(PathBuf),
-    /// The file of its metadata, without which no ledger is found.
+    /// Both files of its metadata, without which no ledger is found. The path is that of the first.
     Metadata(PathBuf),
 }
 
@@ -215,10 +204,12 @@ impl HeldDisk {
 
     /// What is gone that the whole region needs.
     pub(super) fn gone(&self) -> Option<Misplaced> {
-        match self.held.is_in_place() {
-            true => self.files.misplaced(METADATA).map(Misplaced::Metadata),
-            false => Some(Misplaced::Directory(self.held.path.clone())),
+        if !self.held.is_in_place() {
+            return Some(Misplaced::Directory(self.held.path.clone()));
         }
+        // The store writes one lost file again at its next commit.
+        let has_metadata = METADATA_FILES.iter().any(|name| self.files.is_in_place(name));
+        (!has_metadata).then(|| Misplaced::Metadata(metadata_in(&self.held.path)))
     }
 }
 
@@ -275,13 +266,13 @@ pub(super) fn manifest_in(directory: &Path) -> PathBuf {
 }
 
 pub(super) fn metadata_in(directory: &Path) -> PathBuf {
-    directory.join(METADATA)
+    directory.join(METADATA_FILES[0])
 }
 
 /// Whether a file of this name holds metadata or entries.
 fn is_stored(name: &str) -> bool {
     let is_of_bookie = name.ends_with(".redb") || name.ends_with(".entries");
-    (name.starts_with("bookie-") && is_of_bookie) || name == METADATA
+    (name.starts_with("bookie-") && is_of_bookie) || METADATA_FILES.contains(&name)
 }
 
 /// A region whose manifest is gone is no place for a new one.
@@ -336,9 +327,7 @@ fn refuse_foreign(path: &Path) -> Result<(), OpenRegionError> {
 /// Locks the directory for this process, and says so in the lock's file.
 fn lock(path: &Path) -> Result<File, OpenRegionError> {
     let cannot = |error| disk(path, "lock", error);
-    let mut options = OpenOptions::new();
-    let options = options.read(true).write(true).create(true).truncate(false);
-    let mut file = options.open(lock_in(path)).map_err(|error| match error.kind() {
+    let mut file = open_private(&lock_in(path)).map_err(|error| match error.kind() {
         io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => {
             OpenRegionError::NotWritable { directory: path.to_owned(), reason: error.to_string() }
         }
@@ -359,49 +348,6 @@ fn lock(path: &Path) -> Result<File, OpenRegionError> {
     // Only for the messages of others: a full disk must not keep anybody from opening the region to make room.
     let _ = told.and_then(|()| writeln!(file, "{}", std::process::id()));
     Ok(file)
-}
-
-pub(super) fn read_manifest(path: &Path) -> Result<Option<Manifest>, OpenRegionError> {
-    /// What every version of the manifest has.
-    #[derive(Deserialize)]
-    struct Versioned {
-        format: u64,
-    }
-    let file = path.join(MANIFEST);
-    let text = match fs::read(&file) {
-        Ok(text) => text,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(disk(&file, "read", error)),
-    };
-    let damaged = |error: serde_json::Error| OpenRegionError::Damaged {
-        file: file.clone(),
-        reason: error.to_string(),
-    };
-    let Versioned { format } = serde_json::from_slice(&text).map_err(damaged)?;
-    if format != FORMAT {
-        return Err(OpenRegionError::OtherFormat {
-            directory: path.to_owned(),
-            found: format,
-            known: FORMAT,
-        });
-    }
-    let manifest: Manifest = serde_json::from_slice(&text).map_err(damaged)?;
-    if manifest.digest != manifest.digest() {
-        let reason = "its digest is of other names".into();
-        return Err(OpenRegionError::Damaged { file, reason });
-    }
-    Ok(Some(manifest))
-}
-
-/// Writes the manifest so that after a crash it is there whole or not at all.
-fn write_manifest(path: &Path, manifest: &Manifest) -> io::Result<()> {
-    let unfinished = path.join(MANIFEST_UNFINISHED);
-    let mut file = File::create(&unfinished)?;
-    let text = serde_json::to_vec_pretty(manifest).expect("a manifest is made of text and numbers");
-    file.write_all(&text)?;
-    file.sync_all()?;
-    fs::rename(unfinished, path.join(MANIFEST))?;
-    File::open(path)?.sync_all()
 }
 
 fn disk(path: &Path, what: &'static str, error: impl ToString) -> OpenRegionError {

@@ -67,7 +67,7 @@ pub enum OpenRegionError {
     },
     /// The directory has a region's bookies, but no metadata.
     #[error(
-        "{} is missing or empty, but {} exists; no ledger can be found without it; move it back, or \
+        "{} is missing or empty, and so is its mirror, but {} exists; no ledger can be found without them; move one back, or \
          keep the region's directory and restore all of it from a backup; nothing was created in its place",
         .metadata.display(), .found.display()
     )]

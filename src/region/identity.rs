@@ -1,11 +1,13 @@
-//! Whose the metadata of a region on disk is. It keeps what the region's manifest says, so that the manifest of another
-//! region in the place of its own is noticed before bookies are begun that the region does not have.
+//! The copy of a region's manifest in its metadata. The copy replaces a lost manifest, and reveals that of another region
+//! before the wrong bookies are created.
 
 use std::path::Path;
+use std::sync::Arc;
 
-use georepl_storage::{Expected, MetadataStore};
+use georepl_storage::{DirectoryDisk, Expected, LocalMetadataStore, MetadataStore};
+use tokio::task::spawn_blocking;
 
-use super::directory::{Manifest, manifest_in, metadata_in};
+use super::directory::{Manifest, WithoutManifest, manifest_in, metadata_in};
 use super::error::OpenRegionError;
 
 /// The record's key, which a region on a cluster has as well.
@@ -46,6 +48,27 @@ pub(super) async fn settle(
         }
     }
     Ok(())
+}
+
+/// Writes a missing or damaged manifest again. Returns `damage` if the metadata has no copy of it.
+pub(super) async fn repair_manifest(
+    directory: &Path,
+    damage: OpenRegionError,
+) -> Result<(), OpenRegionError> {
+    let path = directory.to_owned();
+    let locked = spawn_blocking(move || WithoutManifest::lock(&path));
+    let locked = locked.await.expect("locking a directory does not panic")?;
+    let Some(manifest) = recorded_manifest(directory).await else { return Err(damage) };
+    let file = manifest_in(directory);
+    tracing::warn!("{} is missing or damaged; writing it again from the metadata", file.display());
+    spawn_blocking(move || locked.write(&manifest)).await.expect("writing a file does not panic")
+}
+
+async fn recorded_manifest(directory: &Path) -> Option<Manifest> {
+    let disk = Arc::new(DirectoryDisk::new(directory));
+    disk.make_private_once(&["."]);
+    let store = LocalMetadataStore::open_existing(disk).await.ok()?;
+    serde_json::from_slice(&store.get(KEY).await.ok()??.value).ok()
 }
 
 #[cfg(test)]

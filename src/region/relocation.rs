@@ -1,11 +1,11 @@
 //! Moves a bookie's files to another disk, and leaves symbolic links in the region's directory.
 
-use std::fs::{self, File};
+use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::{FileExt, symlink};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, fchown, symlink};
 use std::path::{Path, PathBuf};
 
-use georepl_storage::{BookieId, DirectoryDisk};
+use georepl_storage::{BookieId, DirectoryDisk, METADATA_FILES};
 
 use super::builder::lock_directory;
 use super::directory::{Absent, Wanted};
@@ -48,7 +48,7 @@ pub enum MoveBookieError {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MovedBookie {
-    /// The bookie's files now.
+    /// The moved files.
     pub files: Vec<PathBuf>,
     /// Its previous files outside the region's directory. They are kept, because a copy of the region may link to them.
     /// The list is empty if this region is the copy, because the original needs those files.
@@ -58,6 +58,9 @@ pub struct MovedBookie {
 impl Region {
     /// Moves a bookie's files to the directory `to`, which is created if needed. No process
     /// may have the region open. Blocks while it copies.
+    ///
+    /// The metadata's mirror moves along if it is beside the bookie. The first bookie that leaves the region's disk
+    /// therefore takes a replica of the metadata with it.
     ///
     /// A file that is missing gets a link too, so that a renewed bookie is created at the destination.
     ///
@@ -78,7 +81,13 @@ impl Region {
         }
         // A copy of a region may take its own copies of the files that it shares with the original.
         let (mut moved, is_original) = (MovedBookie::default(), held.check_links().is_ok());
-        for name in ["redb", "entries"].map(|kind| format!("bookie-{bookie}.{kind}")) {
+        let mut names =
+            Vec::from(["redb", "entries"].map(|kind| format!("bookie-{bookie}.{kind}")));
+        if takes_the_mirror(directory, &names[0]) {
+            // The mirror moves first, because it is no longer beside the bookie once the index has moved.
+            names.insert(0, METADATA_FILES[1].into());
+        }
+        for name in names {
             let file =
                 move_file(directory, &name, to, &mut moved.left).map_err(|error| {
                     match error.kind() {
@@ -102,6 +111,13 @@ impl Region {
         }
         Ok(moved)
     }
+}
+
+/// Whether the metadata's mirror is in the region's directory, or in that of the bookie's index.
+fn takes_the_mirror(region: &Path, index: &str) -> bool {
+    let directory_of = |name| Some(region.join(name).canonicalize().ok()?.parent()?.to_owned());
+    let mirror = directory_of(METADATA_FILES[1]);
+    mirror.is_some() && [region.canonicalize().ok(), directory_of(index)].contains(&mirror)
 }
 
 /// One rename switches the region from the old file to a synced copy. An old file elsewhere is added to `left`.
@@ -134,13 +150,16 @@ fn move_file(region: &Path, name: &str, to: &Path, left: &mut Vec<PathBuf>) -> i
     Ok(target)
 }
 
-/// Copies to a new file, with the same permissions and holes, and syncs it. An incomplete copy is removed.
+/// Copies to a new file, with the same owner, permissions and holes, and syncs it. An incomplete copy is removed.
 fn copy(source: &Path, target: &Path) -> io::Result<()> {
     let from = File::open(source)?;
     // Another region's process has it open if this directory is a copy that kept the links.
     from.try_lock()?;
-    let (metadata, to) = (from.metadata()?, File::create_new(target)?);
+    let metadata = from.metadata()?;
+    let to = OpenOptions::new().write(true).create_new(true).mode(0o600).open(target)?;
     let fill = || {
+        // Only root can change the owner, and only root has to.
+        let _ = fchown(&to, Some(metadata.uid()), Some(metadata.gid()));
         to.set_permissions(metadata.permissions())?;
         to.set_len(metadata.len())?;
         let (mut buffer, zeros) = (vec![0; COPY_BYTES], vec![0; COPY_BYTES]);

@@ -265,7 +265,7 @@ async fn region_whose_file_somebody_uses_is_in_use_and_not_opened_without_it() {
     let temporary = tempfile::tempdir().unwrap();
     let directory = temporary.path().join("east");
     Region::open(&directory).await.unwrap().close().await.unwrap();
-    for file in ["metadata.redb", "bookie-east-bookie-2.redb"] {
+    for file in ["metadata.redb", "metadata-mirror.redb", "bookie-east-bookie-2.redb"] {
         let used = std::fs::File::open(directory.join(file)).unwrap();
         used.lock().unwrap();
         let refused = Region::open(&directory).await.unwrap_err();

@@ -1,9 +1,11 @@
 //! The files of embedded storage: redb databases and their companion files, on a disk that tests replace.
 
+mod closed;
 mod companion;
 mod database;
 mod error;
 mod file_id;
+mod private;
 mod queue;
 mod watched;
 #[cfg(target_os = "linux")]
@@ -11,9 +13,10 @@ mod writeback;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::fs::{File, OpenOptions, TryLockError};
+use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::io;
 use std::ops::Range;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -21,12 +24,17 @@ use parking_lot::Mutex;
 use redb::backends::FileBackend;
 use redb::{DatabaseError, StorageBackend};
 
+pub(crate) use closed::{length_of, set_aside, truncate};
 pub(crate) use companion::{Companion, CompanionFile};
-pub(crate) use database::{Changed, DatabaseFile, FileSpec, holds_something};
+pub(crate) use database::{Changed, DatabaseFile, FileSpec, Verify};
 pub(crate) use error::FileError;
 pub use error::{OpenFileError, Remedy};
 pub use file_id::FileId;
+pub use private::open_private;
 pub(crate) use queue::{Door, Patience, Refused, WorkQueue};
+
+/// The two files of the metadata store. Each has all of its content.
+pub const METADATA_FILES: [&str; 2] = ["metadata.redb", "metadata-mirror.redb"];
 
 /// Where database files are. The seam that tests put a disk with faults into.
 pub trait Disk: fmt::Debug + Send + Sync {
@@ -105,19 +113,48 @@ impl DirectoryDisk {
         Self { directory: directory.into(), opened: Arc::default() }
     }
 
-    /// Creates the directory and any missing parents, so that they survive a power loss. Blocks.
+    /// Creates the directory with mode 0700, and any missing parents, so that they survive a power loss. Blocks.
     ///
     /// # Errors
     /// The file system's error.
     pub fn create(&self) -> io::Result<()> {
         let directory = std::path::absolute(&self.directory)?;
         let missing = directory.ancestors().take_while(|path| !path.exists()).count();
-        std::fs::create_dir_all(&directory)?;
+        directory.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+        DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
         directory
             .ancestors()
             .skip(1)
             .take(missing)
             .try_for_each(|parent| File::open(parent)?.sync_all())
+    }
+
+    /// Makes the stored files and the paths in `others` private, if the metadata has no mirror yet. Such a directory is
+    /// new, or its files were created by the umask. Permissions that an operator grants later stay. Blocks.
+    pub fn make_private_once(&self, others: &[&str]) {
+        if self.locate(METADATA_FILES[1]).symlink_metadata().is_ok() {
+            return;
+        }
+        let names = self.directory.read_dir().into_iter().flatten().flatten();
+        let names = names.filter_map(|entry| entry.file_name().into_string().ok());
+        let stored = names.filter(|name| name.starts_with("bookie-") || name == METADATA_FILES[0]);
+        for path in
+            stored.chain(others.iter().map(|name| (*name).into())).map(|name| self.locate(&name))
+        {
+            match private::restrict(&path) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                    tracing::warn!("cannot make {} private: {error}", path.display());
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Whether the file was opened, and is still at its path.
+    #[must_use]
+    pub fn is_in_place(&self, name: &str) -> bool {
+        let opened = self.opened.lock().get(name).copied();
+        opened.is_some() && FileId::at(&self.locate(name)) == opened
     }
 
     /// Finds a bookie's file that is not empty. If there is one, a missing metadata store was lost and must not be
@@ -146,14 +183,12 @@ impl Disk for DirectoryDisk {
         name: &str,
         presence: Presence,
     ) -> Result<Box<dyn StorageBackend>, DatabaseError> {
-        let create = presence == Presence::MayBeNew;
-        let mut options = OpenOptions::new();
-        let file = options
-            .read(true)
-            .write(true)
-            .create(create)
-            .truncate(false)
-            .open(self.locate(name))?;
+        let file = match presence {
+            Presence::MayBeNew => open_private(&self.locate(name)),
+            Presence::MustExist => {
+                OpenOptions::new().read(true).write(true).open(self.locate(name))
+            }
+        }?;
         // The database asks its backend for locks, and gets none from the one that wraps this one.
         file.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => DatabaseError::DatabaseAlreadyOpen,
@@ -198,7 +233,10 @@ impl Disk for DirectoryDisk {
         let mut names = (1..).map(|number| path.with_added_extension(format!("old-{number}")));
         let aside = names.find(|aside| !aside.exists()).expect("some name is unused");
         std::fs::rename(&path, &aside)?;
-        tracing::warn!("{} has no index; delete it when you no longer need it", aside.display());
+        tracing::warn!(
+            "{} is no longer used; delete it when the region is healthy",
+            aside.display()
+        );
         File::open(path.parent().unwrap_or(&self.directory))?.sync_all()
     }
 

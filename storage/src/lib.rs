@@ -194,7 +194,7 @@ pub use crate::{
 pub use crate::{
     bookie::{DeleteLedgersError, DurableBookies, LAC_WAITS_MAX, MemoryBookies, RenewBookieError},
     check::{CheckError, CheckReport, CopyRun, CopyState, FragmentReport},
-    disk::{DirectoryDisk, Disk, FileId, Presence},
+    disk::{DirectoryDisk, Disk, FileId, METADATA_FILES, Presence, open_private},
     mailbox::{Mailbox, MailboxClosed},
     marks::Mark,
     metadata::{

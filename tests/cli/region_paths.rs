@@ -133,7 +133,9 @@ fn region_whose_metadata_goes_while_it_is_served_takes_nothing_more_and_can_be_r
     let (metadata, away) = (site.file("metadata.redb"), site.file("away"));
     fs::rename(&metadata, &away).expect("it is there");
     fs::copy(&away, &metadata).expect("there is room");
-    let gone = format!("{} was removed or replaced while process", metadata.display());
+    fs::remove_file(site.file("metadata-mirror.redb")).expect("it is there");
+    let gone =
+        format!("{} and its mirror were removed or replaced while process", metadata.display());
     writeln!(stdin, "three").expect("it reads");
     let output = publisher.wait_with_output().expect("it ends");
     assert_refused(&output, 1, &gone);
@@ -166,7 +168,12 @@ fn replication_to_a_region_whose_metadata_goes_waits_until_it_is_back() {
     };
     backlog("0");
     let (metadata, away) = (format!("{}/metadata.redb", site.east), format!("{}/away", site.east));
-    fs::rename(&metadata, &away).expect("it is there");
+    // A commit between the two removals writes the missing file again.
+    let mirror = format!("{}/metadata-mirror.redb", site.east);
+    while Path::new(&mirror).exists() || Path::new(&metadata).exists() {
+        let _ = fs::remove_file(&mirror);
+        let _ = fs::rename(&metadata, &away);
+    }
     site.publish(&["two"]);
     backlog("1");
     fs::rename(&away, &metadata).expect("they are on one disk");
@@ -188,18 +195,21 @@ fn region_is_not_begun_in_the_directory_of_another() {
 }
 
 #[test]
-fn region_that_has_lost_its_manifest_is_told_from_none() {
+fn region_that_has_lost_its_manifest_and_its_metadata_is_told_from_none() {
     let site = Site::new();
     site.publish(&["one"]);
-    let (manifest, away) = (site.file("region.json"), site.file("away"));
-    fs::rename(&manifest, &away).expect("it is there");
+    let (manifest, metadata, away) =
+        (site.file("region.json"), site.file("metadata.redb"), site.file("away"));
+    fs::remove_file(&manifest).expect("it is there");
+    fs::rename(&metadata, &away).expect("it is there");
+    fs::remove_file(site.file("metadata-mirror.redb")).expect("it is there");
     for command in ["status", "why"] {
         let output = site.on_west(&[command]);
         assert_refused(&output, 1, &format!("{} is missing, but", manifest.display()));
     }
     let publish = ["publish", "--region", &site.west, "orders"];
     assert_refused(&run_with_input(&publish, b""), 1, "region.json is missing, but");
-    fs::rename(&away, &manifest).expect("they are on one disk");
+    fs::rename(&away, &metadata).expect("they are on one disk");
     assert_eq!(Site::consumed(&site.west), ["one"]);
 }
 
@@ -244,7 +254,8 @@ fn manifest_of_another_region_is_refused_whoever_began_the_directory() {
     // With the metadata gone as well, the bookies' files still say that there was a region.
     fs::copy(format!("{}/region.json", site.east), &manifest).expect("there is room");
     fs::remove_file(site.file("metadata.redb")).expect("it is there");
-    assert_refused(&site.on_west(&["status"]), 1, "metadata.redb is missing or empty, but");
+    fs::remove_file(site.file("metadata-mirror.redb")).expect("it is there");
+    assert_refused(&site.on_west(&["status"]), 1, "metadata.redb is missing or empty, and");
 }
 
 #[test]
@@ -253,7 +264,8 @@ fn region_that_has_lost_its_metadata_is_not_begun_anew() {
     site.publish(&["one"]);
     let (metadata, away) = (site.file("metadata.redb"), site.file("away"));
     fs::rename(&metadata, &away).expect("it is there");
-    let gone = format!("{} is missing or empty, but ", metadata.display());
+    fs::remove_file(site.file("metadata-mirror.redb")).expect("it is there");
+    let gone = format!("{} is missing or empty, and so is its mirror, but ", metadata.display());
     assert_refused(&site.on_west(&["status"]), 1, &gone);
     let publish = ["publish", "--region", &site.west, "orders"];
     assert_refused(&run_with_input(&publish, b""), 1, &gone);

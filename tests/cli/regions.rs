@@ -180,10 +180,12 @@ fn newer_and_damaged_regions_are_named_and_not_touched() {
     fs::write(site.file("region.json"), r#"{"format": 3}"#).expect("it is writable");
     assert_refused(&site.on_west(&["status"]), 1, "format 3");
     fs::write(site.file("region.json"), &manifest[..10]).expect("it is writable");
+    let metadata = fs::read(site.file("metadata.redb")).expect("it was written");
+    for name in ["metadata.redb", "metadata-mirror.redb"] {
+        fs::write(site.file(name), &metadata[..1_000]).expect("it is writable");
+    }
     assert_refused(&site.on_west(&["status"]), 1, "region.json");
     fs::write(site.file("region.json"), &manifest).expect("it is writable");
-    let metadata = fs::read(site.file("metadata.redb")).expect("it was written");
-    fs::write(site.file("metadata.redb"), &metadata[..1_000]).expect("it is writable");
     assert_refused(&site.on_west(&["status"]), 1, "metadata.redb");
     fs::write(site.file("metadata.redb"), &metadata).expect("it is writable");
     assert_eq!(Site::consumed(&site.west), ["one"]);

@@ -98,7 +98,7 @@ async fn migration_survives_a_power_loss_and_a_failed_sync_at_every_sync() {
             let disk = disk.survivor(unsynced);
             let formats = ["metadata.redb", INDEX].map(|name| format_of(&disk, name));
             assert_ne!(formats, ["3", "4"], "the release would run without the bookie");
-            assert!(reached || formats == ["4", "4"]);
+            assert!(reached || formats == ["5", "4"]);
             released.assert_whole(&disk, &format!("{sync}, {unsynced:?}")).await;
         }
         let disk = released.disk();

@@ -1,18 +1,13 @@
-//! Files that are gone, cut short or overwritten: what was published is served from elsewhere, or the file is named,
-//! and with the file put back everything is as before.
-
-mod rows;
+//! Files that are gone, cut short or overwritten. After the damage of any one file, the region has all its messages and
+//! repairs itself.
 
 use std::fs;
-use std::ops::Range;
 use std::path::Path;
 
 use fastrand::Rng;
 use georepl_tests::seed;
 
-use super::{
-    Site, assert_ok, consumed, copy, fed, georepl, lines, publish, refusal, report, stderr,
-};
+use super::{Site, assert_ok, consumed, copy, lines, publish, refusal, report, stderr};
 
 /// Lines of the region that is damaged.
 const LINES: usize = 300;
@@ -60,17 +55,6 @@ impl Damage {
             Self::Bit(at, bit) => bytes[at] ^= bit,
         }
         fs::write(file, bytes).expect("it is writable");
-    }
-
-    /// The bytes of the file that it changes.
-    fn extent(self, length: usize) -> Range<usize> {
-        match self {
-            Self::Gone | Self::Empty | Self::Half | Self::AllZeros | Self::Another => 0..length,
-            Self::Zeros(page) | Self::Noise(page) => {
-                page * PAGE_BYTES..length.min((page + 1) * PAGE_BYTES)
-            }
-            Self::Bit(at, _) => at..at + 1,
-        }
     }
 }
 
@@ -130,26 +114,6 @@ impl Patient {
         fs::copy(whole, self.file(name)).expect("there is room");
     }
 
-    /// Undoes a damage. In the metadata, a row is as it was, wherever the database has put it since, and a page has its
-    /// bytes again; a bookie's file is taken away, for others have what it had.
-    fn repair(&self, name: &str, damage: Damage) {
-        let file = self.file(name);
-        if name == BOOKIE || name == ENTRIES {
-            return fs::remove_file(file).expect("it is there");
-        }
-        let whole = self.site.beside("whole").join(name);
-        if let Damage::Bit(at, bit) = damage
-            && rows::mend(&file, &whole, at, bit)
-        {
-            return;
-        }
-        let whole = fs::read(whole).expect("it is there");
-        let mut bytes = fs::read(&file).expect("it is there");
-        let extent = damage.extent(whole.len());
-        bytes[extent.clone()].copy_from_slice(&whole[extent]);
-        fs::write(file, bytes).expect("it is writable");
-    }
-
     /// Chooses pages of a file. `GEOREPL_PAGES` replaces `count` by a number or `all`.
     fn pages(&self, name: &str, count: usize, rng: &mut Rng) -> Vec<usize> {
         let whole = fs::metadata(self.site.beside("whole").join(name)).expect("it is there");
@@ -168,40 +132,53 @@ impl Patient {
 
 const MANIFEST: &str = "region.json";
 const METADATA: &str = "metadata.redb";
+const MIRROR: &str = "metadata-mirror.redb";
 /// What the key of a ledger begins with.
 const LEDGER: &[u8] = b"ledgers/L";
 const BOOKIE: &str = "bookie-west-bookie-2.redb";
 const ENTRIES: &str = "bookie-west-bookie-2.entries";
 
 #[test]
-fn file_that_is_cut_or_replaced_is_named_and_works_again_when_it_is_put_back() {
+fn manifest_or_metadata_file_that_is_lost_is_written_again() {
     let (patient, mut rng) = (Patient::new(), Rng::with_seed(seed()));
-    for (name, named) in [(MANIFEST, MANIFEST), (METADATA, "metadata")] {
+    for name in [MANIFEST, METADATA, MIRROR] {
         let damages =
             [Damage::Gone, Damage::Empty, Damage::Half, Damage::AllZeros, Damage::Another];
-        for damage in damages {
-            patient.damage(name, damage, &mut rng);
-            for command in [&["status"][..], &["consume", "orders"], &["why"]] {
-                let said = refusal(&patient.site.on_west(command), 1);
-                assert!(said.contains(named), "{name} {damage:?}: {said}");
-            }
-            let said = refusal(&publish(&patient.site.west, &lines(0..1)), 1);
-            assert!(said.contains(named), "{name} {damage:?}: {said}");
-            let is_there = patient.file(name).exists();
-            assert_eq!(is_there, !matches!(damage, Damage::Gone), "{name}: nothing is made");
-            patient.put_back(name);
-            assert_eq!(consumed(&patient.site.west).as_ref(), Ok(&patient.lines), "{damage:?}");
-            patient.heal();
-        }
+        assert_repaired(&patient, name, damages.into(), &mut rng);
     }
 }
 
 #[test]
-fn bookie_whose_file_is_cut_or_replaced_is_named_and_done_without() {
+fn bookie_whose_file_is_cut_or_overwritten_is_replaced_and_refilled() {
     let (patient, mut rng) = (Patient::new(), Rng::with_seed(seed()));
-    let index = [Damage::Half, Damage::Another].map(|damage| (BOOKIE, damage));
-    let entries = [Damage::Gone, Damage::Empty, Damage::Half, Damage::AllZeros, Damage::Another];
-    for (name, damage) in index.into_iter().chain(entries.map(|damage| (ENTRIES, damage))) {
+    for name in [BOOKIE, ENTRIES] {
+        assert_repaired(
+            &patient,
+            name,
+            vec![Damage::Empty, Damage::Half, Damage::AllZeros],
+            &mut rng,
+        );
+    }
+}
+
+#[test]
+fn bookie_that_may_have_the_only_replica_is_not_replaced() {
+    let (site, published) = (Site::new(), lines(0..5));
+    assert_ok(&publish(&site.west, &published));
+    let write = ["ledger", "write", "--region", &site.west, "--quorums", "4,1,1"];
+    assert_ok(&super::fed(super::georepl(&write), &published));
+    let file = Path::new(&site.west).join(BOOKIE);
+    let whole = fs::read(&file).expect("it is there");
+    fs::write(&file, &whole[..whole.len() / 2]).expect("it is writable");
+    assert!(refusal_or_report(&site.on_west(&["status"])).contains(BOOKIE));
+    fs::write(&file, whole).expect("it is writable");
+    assert_ok(&site.on_west(&["ledger", "check"]));
+}
+
+#[test]
+fn bookie_whose_file_is_missing_or_foreign_is_named_and_done_without() {
+    let (patient, mut rng) = (Patient::new(), Rng::with_seed(seed()));
+    for (name, damage) in [(BOOKIE, Damage::Another), (ENTRIES, Damage::Gone)] {
         patient.damage(name, damage, &mut rng);
         let status = patient.site.on_west(&["status", "--json"]);
         let said = refusal_or_report(&status);
@@ -226,37 +203,31 @@ fn refusal_or_report(output: &std::process::Output) -> String {
 #[test]
 fn bookie_whose_file_is_lost_begins_again_when_it_is_renewed_and_not_before() {
     let (patient, mut rng) = (Patient::new(), Rng::with_seed(seed()));
-    for damage in [Damage::Gone, Damage::Empty, Damage::AllZeros] {
-        patient.damage(BOOKIE, damage, &mut rng);
-        for _ in 0..2 {
-            let said = refusal_or_report(&patient.site.on_west(&["status"]));
-            assert!(said.contains(BOOKIE) && said.contains("bookie renew"), "{damage:?}: {said}");
-            assert_eq!(consumed(&patient.site.west).as_ref(), Ok(&patient.lines), "{damage:?}");
-        }
-        patient.put_back(BOOKIE);
-        assert_ok(&patient.site.on_west(&["ledger", "check"]));
-        // Now it is lost for good.
-        patient.damage(BOOKIE, Damage::Gone, &mut rng);
-        let renew = ["bookie", "renew", "west-bookie-2", "--yes"];
-        assert_ok(&patient.site.on_west(&renew));
-        assert_eq!(consumed(&patient.site.west).as_ref(), Ok(&patient.lines), "{damage:?}");
-        let check = patient.site.on_west(&["ledger", "check", "--json"]);
-        assert_eq!(check.status.code(), Some(1), "{check:?}");
-        let report = report(&check);
-        let lacking = report.as_array().expect("a list").iter();
-        let lacking: u64 = lacking.filter_map(|check| check["under_replicated"].as_u64()).sum();
-        assert!(lacking > 0, "{damage:?}: {report}");
-        assert!(report.to_string().contains("west-bookie-2"), "{damage:?}: {report}");
-        // Its old life is over: who would put the old file back is told so.
-        patient.put_back(BOOKIE);
+    patient.damage(BOOKIE, Damage::Gone, &mut rng);
+    for _ in 0..2 {
         let said = refusal_or_report(&patient.site.on_west(&["status"]));
-        assert!(
-            said.contains("west-bookie-2") && said.contains("instance ID"),
-            "{damage:?}: {said}"
-        );
-        assert_eq!(consumed(&patient.site.west).as_ref(), Ok(&patient.lines), "{damage:?}");
-        patient.heal();
+        assert!(said.contains(BOOKIE) && said.contains("bookie renew"), "{said}");
+        assert_eq!(consumed(&patient.site.west).as_ref(), Ok(&patient.lines));
     }
+    patient.put_back(BOOKIE);
+    assert_ok(&patient.site.on_west(&["ledger", "check"]));
+    // Now it is lost for good.
+    patient.damage(BOOKIE, Damage::Gone, &mut rng);
+    let renew = ["bookie", "renew", "west-bookie-2", "--yes"];
+    assert_ok(&patient.site.on_west(&renew));
+    assert_eq!(consumed(&patient.site.west).as_ref(), Ok(&patient.lines));
+    let check = patient.site.on_west(&["ledger", "check", "--json"]);
+    assert_eq!(check.status.code(), Some(1), "{check:?}");
+    let report = report(&check);
+    let lacking = report.as_array().expect("a list").iter();
+    let lacking: u64 = lacking.filter_map(|check| check["under_replicated"].as_u64()).sum();
+    assert!(lacking > 0, "{report}");
+    assert!(report.to_string().contains("west-bookie-2"), "{report}");
+    // Its old life is over: who would put the old file back is told so.
+    patient.put_back(BOOKIE);
+    let said = refusal_or_report(&patient.site.on_west(&["status"]));
+    assert!(said.contains("west-bookie-2") && said.contains("instance ID"), "{said}");
+    assert_eq!(consumed(&patient.site.west).as_ref(), Ok(&patient.lines));
 }
 
 #[test]
@@ -283,34 +254,34 @@ fn files_of_all_bookies_that_were_away_for_a_command_are_as_before() {
 }
 
 #[test]
-fn page_that_is_overwritten_costs_nothing_or_is_named() {
+fn page_that_is_overwritten_is_repaired() {
     overwrite_pages(3);
 }
 
 #[test]
 #[ignore = "thorough: .ci/run"]
-fn thorough_page_that_is_overwritten_costs_nothing_or_is_named() {
+fn thorough_page_that_is_overwritten_is_repaired() {
     overwrite_pages(12);
 }
 
 fn overwrite_pages(count: usize) {
     let (patient, mut rng) = (Patient::new(), Rng::with_seed(seed()));
-    for name in [METADATA, BOOKIE, ENTRIES] {
+    for name in [METADATA, MIRROR, BOOKIE, ENTRIES] {
         let pages = patient.pages(name, count, &mut rng).into_iter();
         let damages = pages.flat_map(|page| [Damage::Zeros(page), Damage::Noise(page)]);
-        assert_costs_nothing_or_is_named(&patient, name, damages.collect(), &mut rng);
+        assert_repaired(&patient, name, damages.collect(), &mut rng);
     }
 }
 
 /// In and around the keys of the records, where a bit makes another record or none.
 #[test]
-fn bit_that_flips_in_the_metadata_costs_nothing_or_is_named() {
+fn bit_that_flips_in_the_metadata_is_repaired() {
     flip_bits(6);
 }
 
 #[test]
 #[ignore = "thorough: .ci/run"]
-fn thorough_bit_that_flips_in_the_metadata_costs_nothing_or_is_named() {
+fn thorough_bit_that_flips_in_the_metadata_is_repaired() {
     flip_bits(24);
 }
 
@@ -328,53 +299,30 @@ fn flip_bits(count: usize) {
         Damage::Bit(at.min(whole.len() - 1), 1 << rng.u8(..8))
     });
     let damages = damages.collect();
-    assert_costs_nothing_or_is_named(&patient, METADATA, damages, &mut rng);
+    assert_repaired(&patient, METADATA, damages, &mut rng);
 }
 
-fn assert_costs_nothing_or_is_named(
-    patient: &Patient,
-    name: &str,
-    damages: Vec<Damage>,
-    rng: &mut Rng,
-) {
-    let more = lines(LINES..LINES + 5);
-    let (mut served, mut refused) = (0, 0);
+/// The region has all messages and takes more. After its repairs it is healthy, and survives the next damage.
+fn assert_repaired(patient: &Patient, name: &str, damages: Vec<Damage>, rng: &mut Rng) {
+    let (site, more) = (&patient.site, lines(LINES..LINES + 5));
+    let all = [&patient.lines[..], &more].concat();
     for damage in damages {
+        println!("{name}: {damage:?}");
         patient.damage(name, damage, rng);
-        match consumed(&patient.site.west) {
-            Ok(lines) => {
-                assert_eq!(lines, patient.lines, "{name} {damage:?}");
-                assert_goes_on(patient, &more, (name, damage));
-                served += 1;
+        assert_eq!(consumed(&site.west).as_ref(), Ok(&patient.lines));
+        if name.starts_with("bookie-") {
+            assert_ok(&publish(&site.west, &more));
+            // A daemon does both in the background. The check finds corrupt entries that no read has met.
+            if !site.on_west(&["ledger", "check"]).status.success() {
+                assert_ok(&site.on_west(&["autorecovery", "run", "--once"]));
+                assert_ok(&site.on_west(&["ledger", "check"]));
             }
-            Err(said) => {
-                assert!(said.contains(name), "{name} {damage:?}: {said}");
-                patient.repair(name, damage);
-                let held = consumed(&patient.site.west);
-                assert_eq!(held.as_ref(), Ok(&patient.lines), "{name} {damage:?}");
-                refused += 1;
-            }
+        } else {
+            patient.damage(if name == METADATA { MIRROR } else { METADATA }, Damage::Gone, rng);
+            assert_ok(&publish(&site.west, &more));
         }
+        assert_ok(&site.on_west(&["status"]));
+        assert_eq!(consumed(&site.west).as_ref(), Ok(&all));
         patient.heal();
     }
-    eprintln!("{name}: {served} served, {refused} refused, and served when mended");
-}
-
-/// A region that serves in spite of damage takes more lines and keeps all that it has answered for, or says why not; with
-/// the damage undone, all are there.
-fn assert_goes_on(patient: &Patient, more: &[String], which: (&str, Damage)) {
-    let west = &patient.site.west;
-    let published = fed(georepl(&["publish", "--region", west, "orders"]), more);
-    if published.status.code() != Some(0) {
-        let said = refusal(&published, 1);
-        assert!(said.contains("metadata") || said.contains("bookie"), "{which:?}: {said}");
-        return;
-    }
-    let (all, (name, damage)) = ([&patient.lines, more].concat(), which);
-    let held = consumed(west).or_else(|said| {
-        assert!(said.contains(name), "{which:?}: {said}");
-        patient.repair(name, damage);
-        consumed(west)
-    });
-    assert_eq!(held.as_ref(), Ok(&all), "{which:?}: lines are lost");
 }

@@ -176,6 +176,36 @@ fn full_disk_is_emptied_by_deleting_a_topic() {
     assert!(full > 32 && emptied < 8, "{output:?}");
 }
 
+#[test]
+fn full_disk_is_emptied_by_a_retention_size_which_keeps_the_newest_messages() {
+    let site = Site::new();
+    fs::write(site.beside("input"), text(&long_lines(0..20_000))).expect("there is room");
+    fs::create_dir(site.beside("disk")).expect("there is room");
+    // On standard output: the KiB in use on the full disk and after the trim.
+    let script = r#"
+        cd "$1" && mount -t tmpfs -o size=48m none disk || exit 99
+        "$0" publish --region disk/west orders --input input >&2 && exit 99
+        "$0" consume --region disk/west orders >before || exit 99
+        du -sk disk | cut -f1
+        "$0" topic retention --region disk/west orders --size 1MiB --yes >&2 || exit 1
+        du -sk disk | cut -f1
+        "$0" consume --region disk/west orders >after && "$0" publish --region disk/west orders --input input >&2
+    "#;
+    let Some(output) = with_mounts(script, &[site.beside("").to_str().expect("UTF-8")]) else {
+        return cannot_be_made("this machine lets nobody mount a small file system");
+    };
+    // The disk is smaller than three replicas of the input.
+    assert_ok(&output);
+    let mebibytes = stdout(&output)
+        .lines()
+        .map(|kib| kib.parse::<u64>().expect("a number") >> 10)
+        .collect::<Vec<_>>();
+    assert!(mebibytes[0] > 32 && mebibytes[1] < 12, "{output:?}");
+    let [before, after] = ["before", "after"]
+        .map(|name| fs::read_to_string(site.beside(name)).expect("it was written"));
+    assert!(before.ends_with(&after) && after.len() > 900_000, "{} bytes are left", after.len());
+}
+
 /// Runs the binary as somebody who is nobody here. As root it is another user; else it is oneself.
 fn as_nobody(site: &Site, args: &[&str]) -> Option<Command> {
     let id = Command::new("id").arg("-u").output().expect("there is an id");

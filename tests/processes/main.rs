@@ -9,6 +9,7 @@ mod damage;
 mod disk_errors;
 mod kills;
 mod own_log;
+mod permissions;
 mod separate_disks;
 
 use std::fs;

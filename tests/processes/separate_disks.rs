@@ -10,6 +10,7 @@ use super::{Site, assert_ok, consumed, fed, georepl, lines, on, publish, refusal
 
 const BOOKIE: &str = "west-bookie-2";
 const FILES: [&str; 2] = ["bookie-west-bookie-2.redb", "bookie-west-bookie-2.entries"];
+const MIRROR: &str = "metadata-mirror.redb";
 
 fn move_to(site: &Site, to: &Path) -> std::process::Output {
     site.on_west(&["bookie", "move", BOOKIE, "--to", to.to_str().expect("UTF-8"), "--json"])
@@ -35,12 +36,13 @@ fn bookie_moves_to_other_disks_and_back_with_all_its_entries() {
         write_to_all_bookies(&site, &lines(0..5));
         let moved = move_to(&site, &places[to]);
         assert_ok(&moved);
-        assert_eq!(report(&moved)["files"].as_array().map(Vec::len), Some(2));
+        assert_eq!(report(&moved)["files"].as_array().map(Vec::len), Some(3));
         for left in report(&moved)["left"].as_array().expect("a list") {
             fs::remove_file(left.as_str().expect("a path")).expect("it was kept");
         }
         for (at, place) in places.iter().enumerate() {
             assert_eq!(FILES.map(|name| is_plain_file(&place.join(name))), [at == to; 2]);
+            assert_eq!(is_plain_file(&place.join(MIRROR)), at == to);
         }
         assert_ok(&site.on_west(&["status"]));
         assert_ok(&site.on_west(&["ledger", "check"]));
@@ -58,13 +60,53 @@ fn bookie_on_an_unmounted_disk_is_named_and_a_renewed_one_is_created_there() {
     fs::create_dir(&disk).expect("disk space");
     let status = site.on_west(&["status"]);
     assert!(status.status.code() == Some(1) && stdout(&status).contains(FILES[0]), "{status:?}");
-    assert_eq!(fs::read_dir(&disk).expect("it exists").count(), 0, "nothing is created");
+    assert!(FILES.iter().all(|name| !disk.join(name).exists()), "no empty bookie is created");
     assert!(refusal(&move_to(&site, &site.beside("other")), 1).contains("mount that disk"));
     assert_eq!(consumed(&site.west), Ok(published));
     assert_ok(&site.on_west(&["bookie", "renew", BOOKIE, "--yes"]));
     assert_ok(&site.on_west(&["autorecovery", "run", "--once"]));
     assert_ok(&site.on_west(&["status"]));
     assert!(FILES.iter().all(|name| is_plain_file(&disk.join(name))));
+}
+
+#[test]
+fn region_survives_the_loss_of_its_directory_if_its_bookies_are_on_other_disks() {
+    let (site, published) = (Site::new(), lines(0..5));
+    assert_ok(&publish(&site.west, &published[..2]));
+    let disks = [2, 3, 4]
+        .map(|number| (format!("west-bookie-{number}"), site.beside(&format!("disk{number}"))));
+    for (bookie, disk) in &disks {
+        assert_ok(&site.on_west(&[
+            "bookie",
+            "move",
+            bookie,
+            "--to",
+            disk.to_str().expect("UTF-8"),
+        ]));
+    }
+    assert_ok(&publish(&site.west, &published[2..]));
+    fs::remove_dir_all(&site.west).and_then(|()| fs::create_dir(&site.west)).expect("it is ours");
+    for file in disks.iter().flat_map(|(_, disk)| fs::read_dir(disk).expect("it exists")).flatten()
+    {
+        let link = Path::new(&site.west).join(file.file_name());
+        std::os::unix::fs::symlink(file.path(), link).expect("disk space");
+    }
+    assert_ok(&site.on_west(&["bookie", "renew", "west-bookie-1", "--yes"]));
+    assert_ok(&site.on_west(&["autorecovery", "run", "--once"]));
+    assert_ok(&site.on_west(&["status"]));
+    assert_eq!(consumed(&site.west), Ok(published));
+}
+
+#[test]
+fn damaged_record_of_the_links_is_written_again() {
+    let site = Site::new();
+    assert_ok(&publish(&site.west, &lines(0..5)));
+    assert_ok(&move_to(&site, &site.beside("disk")));
+    let record = Path::new(&site.west).join("links.owner");
+    let whole = fs::read(&record).expect("the move wrote it");
+    fs::write(&record, vec![0; whole.len()]).expect("it is writable");
+    assert_ok(&site.on_west(&["status"]));
+    assert_eq!(fs::read(&record).ok(), Some(whole));
 }
 
 /// A region with a moved bookie, and a copy of it that has kept the links.

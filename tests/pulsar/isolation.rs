@@ -70,6 +70,7 @@ fn follow_waits_for_a_directory_that_does_not_open_at_first() {
     shell.publish("orders");
     let [metadata, away] = ["east/metadata.redb", "away"].map(|name| shell.0.path().join(name));
     std::fs::rename(&metadata, &away).unwrap();
+    std::fs::remove_file(shell.0.path().join("east/metadata-mirror.redb")).unwrap();
     let mut following = shell.spawn("replicate --from west --to east orders --follow");
     following.says("metadata");
     assert!(shell.run("why --region west", 1)[0].contains("metadata"));

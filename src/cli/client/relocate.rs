@@ -36,7 +36,7 @@ pub(super) async fn run(
         .map(|paths| paths.iter().map(|path| path.display().to_string()).collect());
     let report = serde_json::to_value(Moved { bookie, files, left }).expect("it has only text");
     show::print(&report, output, |out, Moved { bookie, files, left }| {
-        writeln!(out, "bookie {bookie} is now in {}", files.join(" and "))?;
+        writeln!(out, "bookie {bookie} has moved; the region now uses {}", files.join(", "))?;
         for file in left {
             writeln!(out, "delete {file}, unless another copy of the region links to it")?;
         }

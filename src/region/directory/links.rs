@@ -12,8 +12,11 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use georepl_storage::open_private;
+
 /// The header, a line with the directory's device and inode, and its path.
-const RECORD: &str = "links.owner";
+pub(super) const RECORD: &str = "links.owner";
+const MAGIC: &str = "georepl-links ";
 const HEADER: &str = "georepl-links 1\n";
 
 /// Why a directory may not use its links.
@@ -27,7 +30,7 @@ pub(in crate::region) enum Refusal {
     Copy { original: PathBuf, file: PathBuf, record: PathBuf },
     #[error(
         "it was copied or moved here after {} was last used, and the original may still link to that \
-         file; {REMEDY}; if there is no original any more, create the empty file {}",
+         file; {REMEDY}; if there is no original any more, make {} an empty file",
         .file.display(), .record.display()
     )]
     MaybeCopy { file: PathBuf, record: PathBuf },
@@ -55,16 +58,18 @@ pub(super) fn check(directory: &Path) -> Result<(), Refusal> {
         return Ok(());
     }
     let content = match fs::read(&record) {
-        Err(error) if error.kind() == ErrorKind::NotFound => {
-            let file = own.into_iter().find(|file| is_newer_than_last_use(directory, file));
-            return file.map_or(Ok(()), |file| Err(Refusal::MaybeCopy { file, record }));
-        }
+        Ok(content) if content.trim_ascii().is_empty() => return Ok(()),
+        Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
         content => content?,
     };
-    if content.trim_ascii().is_empty() {
-        return Ok(());
+    if content.starts_with(MAGIC.as_bytes()) && !content.starts_with(HEADER.as_bytes()) {
+        return Err(Refusal::Format(record));
     }
-    let Some((recorded_id, path)) = decode(&content) else { return Err(Refusal::Format(record)) };
+    // The record is missing or damaged.
+    let Some((recorded_id, path)) = decode(&content) else {
+        let file = own.into_iter().find(|file| is_newer_than_last_use(directory, file));
+        return file.map_or(Ok(()), |file| Err(Refusal::MaybeCopy { file, record }));
+    };
     let own_id = id(directory)?;
     // It was renamed, or it is a restored backup in the place of the original.
     if own_id == recorded_id || id(path).is_ok_and(|id| id == own_id) {
@@ -96,7 +101,8 @@ pub(super) fn record(directory: &Path) -> io::Result<()> {
         return Ok(());
     }
     let unfinished = record.with_added_extension("new");
-    let mut file = File::create(&unfinished)?;
+    let mut file = open_private(&unfinished)?;
+    file.set_len(0)?;
     file.write_all(&content).and_then(|()| file.sync_all())?;
     fs::rename(unfinished, record)?;
     File::open(directory)?.sync_all()
@@ -130,7 +136,7 @@ fn links(directory: &Path) -> io::Result<BTreeSet<PathBuf>> {
     Ok(links)
 }
 
-/// Recognises a copy of a region whose links have no record, because version 0.1.1 or an operator made them. Every
+/// Recognises a copy of a region whose links have no record, because an operator made them or the record is lost. Every
 /// opening writes to the bookies, so only a copy has a manifest that was created after the last write.
 fn is_newer_than_last_use(directory: &Path, file: &Path) -> bool {
     let compare = || {

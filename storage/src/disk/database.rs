@@ -39,12 +39,21 @@ pub(crate) struct FileSpec {
     pub(crate) formats: &'static [&'static str],
     /// Memory for pages, in bytes.
     pub(crate) cache_bytes: usize,
+    pub(crate) verify: Verify,
     /// What to do when it is damaged.
     pub(crate) remedy: Remedy,
     /// Makes its tables, in the transaction in which it becomes the owner's.
     pub(crate) create: fn(&WriteTransaction) -> Result<(), redb::Error>,
     /// Opens its tables, to see that they are there.
     pub(crate) check: fn(&ReadTransaction) -> Result<(), redb::Error>,
+}
+
+/// When an opening verifies the checksums of all pages, which reads the whole file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verify {
+    Always,
+    /// Only if redb has to repair the file.
+    IfRepaired,
 }
 
 /// Whether a turn has changed something that must be durable before it is answered.
@@ -216,6 +225,18 @@ impl DatabaseFile {
         self.with_database(|database| read(&database.begin_read()?))
     }
 
+    /// Like [`read`](Self::read), for a file that has just been opened. An error tells damage from a failed disk.
+    pub(crate) fn load<R>(
+        &self,
+        read: impl FnOnce(&ReadTransaction) -> Result<R, redb::Error>,
+    ) -> Result<R, OpenFileError> {
+        let loaded = match &self.slot.read().access {
+            Access::Open(database) => guarded(|| read(&database.begin_read()?)),
+            Access::Closed { .. } => Err(redb::Error::PreviousIo),
+        };
+        loaded.map_err(|error| refusal(self.path(), self.spec.remedy, error))
+    }
+
     /// Applies a change as one: it is durable when this returns. After an error nothing of it may be taken for done, nor
     /// for not done. Blocks.
     pub(crate) fn change<R>(
@@ -359,16 +380,6 @@ impl DatabaseFile {
     }
 }
 
-/// Whether something lies on the disk under this name that is not empty. Blocks.
-pub(crate) fn holds_something(disk: &dyn Disk, name: &str) -> Result<bool, OpenFileError> {
-    let failed = |error| refusal(disk.locate(name), Remedy::Replicas, error);
-    match disk.open(name, Presence::MustExist).map_err(|error| failed(error.into())) {
-        Ok(file) => Ok(file.len().map_err(|error| failed(error.into()))? > 0),
-        Err(OpenFileError::Gone { .. }) => Ok(false),
-        Err(error) => Err(error),
-    }
-}
-
 impl Drop for DatabaseFile {
     fn drop(&mut self) {
         self.close();
@@ -414,7 +425,10 @@ fn open_database(
     let prepared = prepare(&backend, presence);
     prepared.map_err(|error| failed(error.into()))?;
     let database = guarded(|| {
-        Ok(Builder::new().set_cache_size(spec.cache_bytes).create_with_backend(backend)?)
+        let mut builder = Builder::new();
+        builder.set_cache_size(spec.cache_bytes);
+        builder.set_check_integrity_on_open(spec.verify == Verify::Always);
+        Ok(builder.create_with_backend(backend)?)
     });
     let database = database.map_err(failed)?;
     let meta = guarded(|| identity(&database, spec, presence)).map_err(failed)?;

@@ -4,12 +4,14 @@ use std::fmt;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
+use rustix::io::Errno;
+
 /// The remedy for a damaged file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Remedy {
     /// Continue without the file, and renew the bookie if its entries have other replicas.
     Replicas,
-    /// Restore the file from a backup, because its content has no other replica.
+    /// Restore the file from a backup, because its other replica is unusable too.
     Copy,
 }
 
@@ -22,8 +24,8 @@ impl fmt::Display for Remedy {
                  directory, and restore all of it from a backup, because one older file is refused"
             }
             Self::Copy => {
-                "no ledger can be found without it; keep the region's directory, and restore it from a \
-                 backup as a whole, because the bookies refuse older metadata"
+                "the metadata has no intact file, and no ledger can be found without one; keep the \
+                 region's directory, and restore it from a backup as a whole, because the bookies refuse older metadata"
             }
         })
     }
@@ -31,6 +33,7 @@ impl fmt::Display for Remedy {
 
 /// The error of opening a database file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum OpenFileError {
     /// Another process has the file open.
     #[error("{} is in use by another process; stop that process first", .file.display())]
@@ -72,6 +75,26 @@ pub enum OpenFileError {
         /// The expected owner.
         expected: String,
     },
+    /// A bookie's entry file is intact, but is not the one that its index expects.
+    #[error("{} does not match the bookie's index ({reason}); put the right file back; {}", .file.display(), Remedy::Replicas)]
+    Mismatched {
+        /// The file.
+        file: PathBuf,
+        /// The difference.
+        reason: &'static str,
+    },
+    /// The two files of the metadata belong to different stores.
+    #[error(
+        "{} and {} belong to different metadata stores, so one was copied here; move the wrong one away, \
+         and it is written again from the other; after restoring a backup that has no mirror, move the mirror away",
+        .file.display(), .mirror.display()
+    )]
+    OtherStore {
+        /// The first file.
+        file: PathBuf,
+        /// The second file.
+        mirror: PathBuf,
+    },
     /// An I/O operation failed.
     #[error("{} cannot be opened: {reason}", .file.display())]
     Disk {
@@ -90,6 +113,18 @@ pub enum OpenFileError {
     },
 }
 
+impl OpenFileError {
+    /// The message without a remedy, for damage that is being repaired.
+    pub(crate) fn cause(&self) -> String {
+        match self {
+            Self::Damaged { file, reason, .. } => {
+                format!("{} is damaged ({reason})", file.display())
+            }
+            other => other.to_string(),
+        }
+    }
+}
+
 /// Why a file could not be read or changed. A change may have been made all the same.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FileError {
@@ -102,6 +137,16 @@ pub(crate) enum FileError {
     /// Anything else.
     #[error("{} failed: {reason}", .file.display())]
     Failed { file: PathBuf, reason: String },
+}
+
+impl FileError {
+    /// The message without a remedy, for damage that is being repaired.
+    pub(crate) fn cause(&self) -> String {
+        match self {
+            Self::Misplaced { missing } => format!("{} was removed or replaced", missing.display()),
+            other => other.to_string(),
+        }
+    }
 }
 
 /// What an error of the database means for who opens a file.
@@ -120,6 +165,10 @@ pub(super) fn refusal(file: PathBuf, remedy: Remedy, error: redb::Error) -> Open
         }
         redb::Error::Io(error) if error.kind() == ErrorKind::NotFound => {
             return OpenFileError::Gone { file };
+        }
+        // A bad sector, or a checksum of the file system.
+        redb::Error::Io(error) if Errno::from_io_error(&error) == Some(Errno::IO) => {
+            error.to_string()
         }
         redb::Error::Io(error) => {
             return OpenFileError::Disk { file, reason: error.to_string() };

@@ -108,6 +108,12 @@ pub trait MetadataStore: Send + Sync {
         None
     }
 
+    /// Why a store on a local disk has less redundancy than it should, with the remedy.
+    #[doc(hidden)]
+    fn disk_warning(&self) -> Option<String> {
+        None
+    }
+
     /// The size of the largest value that the store accepts, if it has a limit.
     fn value_bytes_max(&self) -> Option<usize> {
         None

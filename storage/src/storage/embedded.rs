@@ -24,7 +24,7 @@ pub enum EmbeddedError {
         /// The operating system's error.
         error: io::Error,
     },
-    /// The metadata file is in use, missing or corrupt.
+    /// The metadata is in use, or both of its files are missing or corrupt.
     #[error(transparent)]
     Metadata(#[from] OpenFileError),
     /// More than one bookie cannot be opened.
@@ -66,7 +66,11 @@ impl Storage {
         let disk = Arc::new(DirectoryDisk::new(&directory));
         let prepare = {
             let disk = disk.clone();
-            move || disk.create().and_then(|()| disk.bookie_file())
+            move || {
+                disk.create()?;
+                disk.make_private_once(&[]);
+                disk.bookie_file()
+            }
         };
         let prepared =
             tokio::task::spawn_blocking(prepare).await.expect("file operations do not panic");

@@ -41,11 +41,11 @@ fn what_was_stored_is_found_without_one_bookie_and_greater_losses_are_refused_by
     });
     assert!(read.unwrap()[0].payload.ends_with(b"first"));
 
-    for file in ["bookie-b2.redb", "metadata.redb"] {
-        std::fs::remove_file(path.join(file)).unwrap();
+    for files in [&["bookie-b2.redb"][..], &["metadata.redb", "metadata-mirror.redb"]] {
+        files.iter().for_each(|file| std::fs::remove_file(path.join(file)).unwrap());
         let refused = opened(&path, async |_| ()).unwrap_err().to_string();
-        assert!(refused.contains(file), "{refused}");
-        assert!(!path.join(file).exists(), "nothing is begun in its place");
+        assert!(refused.contains(files[0]), "{refused}");
+        assert!(!path.join(files[0]).exists(), "nothing is begun in its place");
     }
 }
 

@@ -3,7 +3,7 @@
 //! One scripted run publishes, replicates, puts an entry into quarantine and releases it, changes an ensemble, seeks back,
 //! takes a topic over (which fences and recovers), begins new ledgers, deletes old ones at both sides and stores cursors. It
 //! is run once for each sync of its disks, which lose power instead of doing that one; then both regions are opened again,
-//! audited, and replicate the rest.
+//! audited, and replicate the rest. Most cuts also destroy one of the two metadata files.
 //!
 //! `GEOREPL_FIRST_SYNC=7` begins with that sync; a failure prints the command that tries its cut again.
 
@@ -22,7 +22,9 @@ use georepl_replicator::{
     ReplicatorConfig,
 };
 use georepl_storage::fault::{CrashDisk, Fault, Unsynced};
-use georepl_storage::{BookieError, BookieId, LedgerId, decode_metadata, ledger_key};
+use georepl_storage::{
+    BookieError, BookieId, LedgerId, METADATA_FILES, decode_metadata, ledger_key,
+};
 use georepl_tests::seed;
 use tokio::runtime::Runtime;
 use tokio::sync::Mutex;
@@ -350,6 +352,12 @@ fn cut(side: usize, sync: u64, unsynced: Unsynced) -> Option<usize> {
         panic!("without a loss of power the run fails: {error}");
     }
     let disks = disks.map(|disk| disk.survivor(unsynced));
+    // Two of three cuts also cost a metadata file. The other one may have to be the older of the two.
+    if let Some(name) = METADATA_FILES.get((sync % 3) as usize)
+        && disks[side].content(&format!("bookie-{}-1.redb", ["west", "east"][side])).is_some()
+    {
+        disks[side].replace(name, vec![0xff; 4096]);
+    }
     let unanswered = runtime().block_on(async {
         let audited = tokio::time::timeout(2 * PATIENCE, audit(&disks[0], &disks[1], &known));
         audited.await.expect("both regions are audited in time")

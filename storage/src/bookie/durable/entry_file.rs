@@ -94,9 +94,9 @@ impl EntryFile {
         if !header.starts_with(MAGIC) || crc32c::crc32c(content).to_be_bytes() != checksum {
             Err(self.damaged("its header is invalid"))
         } else if header != self.header(found) {
-            Err(self.damaged("it belongs to another bookie or instance ID"))
+            Err(self.mismatched("it belongs to another bookie or instance ID"))
         } else if found < opening {
-            Err(self.damaged("it is an older copy"))
+            Err(self.mismatched("it is an older copy"))
         } else {
             Ok(())
         }
@@ -119,6 +119,10 @@ impl EntryFile {
     fn damaged(&self, reason: &str) -> OpenFileError {
         let (file, reason) = (self.file.path(), reason.to_owned());
         OpenFileError::Damaged { file, reason, remedy: Remedy::Replicas }
+    }
+
+    fn mismatched(&self, reason: &'static str) -> OpenFileError {
+        OpenFileError::Mismatched { file: self.file.path(), reason }
     }
 
     fn unusable(&self, error: &io::Error) -> OpenFileError {
@@ -186,13 +190,9 @@ impl Companion for EntryFile {
         let length = self.file.len()?;
         let free = FreeList::load(index, free, length)?;
         if length < free.end() {
-            let name = self.file.name();
-            return Err(io::Error::other(format!(
-                "{name} is truncated to {length} of {} bytes; {}",
-                free.end(),
-                Remedy::Replicas
-            ))
-            .into());
+            let (name, end) = (self.file.name(), free.end());
+            let reason = format!("{name} is truncated to {length} of {end} bytes");
+            return Err(redb::Error::Corrupted(reason));
         }
         let unreplayed = Tails::stored(index, tails)?;
         let holes = free.holes();

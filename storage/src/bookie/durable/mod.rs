@@ -22,6 +22,7 @@ mod open;
 mod read_buffers;
 mod reads;
 mod records;
+mod replacement;
 mod serving;
 mod space;
 mod tables;
@@ -141,20 +142,33 @@ impl DurableBookies {
     ) -> BoxFuture<'a, (Self, Vec<(BookieId, OpenBookieError)>)> {
         Box::pin(async move {
             let registry = Arc::new(MemoryBookieRegistry::new([]));
-            let (mut bookies, mut failed) = (BTreeMap::new(), Vec::new());
-            for (id, opened) in open::open_all(disk, ids, store, config).await {
-                let started = opened.and_then(|(file, entries, instance)| {
-                    let bookie =
-                        Bookie::new(id.clone(), instance, file, entries, registry.clone(), config);
-                    Running::start(Arc::new(bookie))
-                });
-                match started {
-                    Ok(running) => drop(bookies.insert(id, running)),
-                    Err(error) => failed.push((id, error)),
-                }
-            }
-            (Self { bookies, registry }, failed)
+            let mut bookies = Self { bookies: BTreeMap::new(), registry };
+            let failed = bookies.start(disk, ids, store, config).await;
+            (bookies, failed)
         })
+    }
+
+    /// Opens further bookies, and returns those that fail.
+    async fn start(
+        &mut self,
+        disk: Arc<dyn Disk>,
+        ids: Vec<BookieId>,
+        store: &dyn MetadataStore,
+        config: &DurableConfig,
+    ) -> Vec<(BookieId, OpenBookieError)> {
+        let mut failed = Vec::new();
+        for (id, opened) in open::open_all(disk, ids, store, config).await {
+            let started = opened.and_then(|(file, entries, instance)| {
+                let registry = self.registry.clone();
+                let bookie = Bookie::new(id.clone(), instance, file, entries, registry, config);
+                Running::start(Arc::new(bookie))
+            });
+            match started {
+                Ok(running) => drop(self.bookies.insert(id, running)),
+                Err(error) => failed.push((id, error)),
+            }
+        }
+        failed
     }
 
     /// Makes a bookie whose files are lost start empty, with a new instance ID, when it is next opened. Its index

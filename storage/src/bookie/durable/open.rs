@@ -28,7 +28,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use super::entry_file::EntryFile;
 use super::{DurableConfig, inline, records, tables};
 use crate::disk::{
-    DatabaseFile, Disk, FileError, FileSpec, OpenFileError, Presence, Remedy, holds_something,
+    DatabaseFile, Disk, FileError, FileSpec, OpenFileError, Presence, Remedy, Verify, length_of,
 };
 use crate::id::{BookieId, Instance, LedgerId};
 use crate::metadata::{Expected, MetadataError, MetadataStore, Version};
@@ -200,6 +200,7 @@ pub(super) fn index_spec(name: String, id: &BookieId, cache_bytes: usize) -> Fil
         owner: format!("bookie {id}"),
         formats: &["3", tables::FORMAT],
         cache_bytes,
+        verify: Verify::IfRepaired,
         remedy: Remedy::Replicas,
         create: tables::create,
         check: tables::check,
@@ -207,7 +208,7 @@ pub(super) fn index_spec(name: String, id: &BookieId, cache_bytes: usize) -> Fil
 }
 
 /// The name of a bookie's index; none if its id cannot be part of one.
-fn file_name(id: &BookieId) -> Option<String> {
+pub(super) fn file_name(id: &BookieId) -> Option<String> {
     let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     let valid = !id.as_str().is_empty() && id.as_str().chars().all(allowed);
     valid.then(|| format!("bookie-{id}.redb"))
@@ -426,10 +427,10 @@ pub(super) async fn renew(
     let name = file_name(id).ok_or_else(|| RenewBookieError::InvalidId(id.to_string()))?;
     let file = disk.locate(&name);
     // A runtime that is shutting down drops its blocking tasks.
-    let looked = spawn_blocking(move || holds_something(&*disk, &name)).await.map_err(|error| {
+    let looked = spawn_blocking(move || length_of(&*disk, &name)).await.map_err(|error| {
         RenewBookieError::NotLooked { bookie: id.clone(), reason: error.to_string() }
     })?;
-    if looked? {
+    if looked?.is_some_and(|length| length > 0) {
         return Err(RenewBookieError::FileThere { bookie: id.clone(), file });
     }
     let key = cookie_key(id);

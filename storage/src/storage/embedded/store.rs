@@ -86,14 +86,17 @@ impl EmbeddedStore {
         Self::new(Bookies::Memory(bookies), registry, metadata, true)
     }
 
-    /// Opens bookies as [`DurableBookies::open`] does. Also returns the bookies that failed to open.
+    /// Opens bookies as [`DurableBookies::open`] does, and replaces a single one whose file is damaged. Also returns
+    /// the bookies that failed to open.
     pub async fn open(
         disk: Arc<dyn Disk>,
         ids: impl IntoIterator<Item = BookieId>,
         metadata: Arc<dyn MetadataStore>,
         config: &DurableConfig,
     ) -> (Self, Vec<(BookieId, OpenBookieError)>) {
-        let (bookies, failed) = DurableBookies::open(disk, ids, &*metadata, config).await;
+        let (mut bookies, failed) =
+            DurableBookies::open(disk.clone(), ids, &*metadata, config).await;
+        let failed = bookies.replace_damaged(failed, disk, &*metadata, config).await;
         let registry = bookies.registry();
         (Self::new(Bookies::Disk(Arc::new(bookies)), registry, metadata, failed.is_empty()), failed)
     }
@@ -282,6 +285,10 @@ impl MetadataStore for EmbeddedStore {
 
     fn last_disk_failure(&self) -> Option<(std::time::Instant, String)> {
         self.metadata.last_disk_failure()
+    }
+
+    fn disk_warning(&self) -> Option<String> {
+        self.metadata.disk_warning()
     }
 
     async fn get(&self, key: &str) -> Result<Option<Versioned>, MetadataError> {

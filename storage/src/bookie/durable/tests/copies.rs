@@ -2,13 +2,20 @@
 
 use super::*;
 use crate::bookie::conformance::{ADDED, One, add, found, key, read};
+use crate::disk::METADATA_FILES;
 use crate::entry::{Digester, Entry};
 use crate::fault::{FaultStore, StoreFault, Unsynced};
 use crate::id::EntryId;
 use crate::metadata::LocalMetadataStore;
 use crate::transport::AddKind;
 
-const STORE_FILE: &str = "metadata.redb";
+fn copy_store(disk: &CrashDisk) -> [Vec<u8>; 2] {
+    METADATA_FILES.map(|name| disk.content(name).expect("the file is there"))
+}
+
+fn restore_store(disk: &CrashDisk, copy: &[Vec<u8>; 2]) {
+    METADATA_FILES.iter().zip(copy).for_each(|(name, bytes)| disk.replace(name, bytes.clone()));
+}
 
 #[tokio::test]
 async fn an_older_copy_of_a_file_is_refused_until_the_newest_is_put_back() {
@@ -65,13 +72,13 @@ async fn an_older_copy_of_the_store_is_refused_and_copies_of_both_are_not() {
     let disk = CrashDisk::new();
     assert_eq!(live_once(&disk).await, Ok(()));
     let copy = |name| disk.content(name).expect("the file is there");
-    let (store, bookie, entries) = (copy(STORE_FILE), copy(FILE), copy(ENTRIES));
+    let (store, bookie, entries) = (copy_store(&disk), copy(FILE), copy(ENTRIES));
     assert_eq!(live_once(&disk).await, Ok(()));
-    disk.replace(STORE_FILE, store.clone());
+    restore_store(&disk, &store);
     let older = OpenBookieError::OlderStore { bookie: b1() };
     assert_eq!(live_once(&disk).await, Err(older.clone()));
     assert!(older.to_string().starts_with("the metadata store is older"), "{older}");
-    disk.replace(STORE_FILE, store);
+    restore_store(&disk, &store);
     disk.replace(FILE, bookie);
     disk.replace(ENTRIES, entries);
     assert_eq!(live_once(&disk).await, Ok(()));
@@ -87,14 +94,14 @@ async fn a_store_that_would_give_out_the_id_of_a_held_ledger_is_refused() {
     let (bookies, failed) = open().await;
     assert_eq!(failed, []);
     // A copy that is made while the bookie runs: its opening is noted in it.
-    let copy = disk.content(STORE_FILE).expect("the file is there");
+    let copy = copy_store(&disk);
     let ledger = store.allocate_ledger_id().await.expect("the disk works");
     let entry = Entry::seal(&Digester::Crc32c, ledger, EntryId(0), None, 0, "payload".into());
     let mut one = One::new(Live(bookies));
     let add = RequestBody::Add { entry, key: key(""), kind: AddKind::Normal };
     assert_eq!(one.ask_of(ledger, add).await, ADDED);
     drop((one, store));
-    disk.replace(STORE_FILE, copy);
+    restore_store(&disk, &copy);
     assert_eq!(live_once(&disk).await, Err(OpenBookieError::OlderStore { bookie: b1() }));
 }
 
