@@ -4,12 +4,16 @@
 //! use std::sync::Arc;
 //!
 //! use georepl::Region;
-//! use georepl::peer::{self, ListenerConfig, PeerConfig, PeerRemote};
+//! use georepl::peer::{self, Access, ListenerConfig, PeerConfig, PeerRemote};
 //!
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! let east = Arc::new(Region::builder().name("east").in_memory());
-//! let listener = peer::listen(east, ListenerConfig::new("127.0.0.1:0".parse()?)).await?;
+//! let mut config = ListenerConfig::new("127.0.0.1:0".parse()?);
+//! // Set `config.tls` instead, unless every user of the machine is trusted.
+//! config.allow_plaintext = true;
+//! config.access = Some(Access::default().allow("west", ["*"]));
+//! let listener = peer::listen(east, config).await?;
 //!
 //! // In the other process:
 //! let client = PeerRemote::new(PeerConfig::new(format!("georepl://{}", listener.local_addr())))?;

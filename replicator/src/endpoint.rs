@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::{fmt, fs};
 
+use georepl_storage::net::permits_plaintext;
 use http::uri::Authority;
 
 /// A server.
@@ -56,6 +57,13 @@ impl Schemes {
             };
             InvalidAddress { shown, plain, secure }
         })
+    }
+}
+
+impl Address {
+    /// Whether the connection has TLS, stays on loopback, or is allowed to be plaintext.
+    pub(crate) fn may_carry_secrets(&self, allow_plaintext: bool) -> bool {
+        self.tls || permits_plaintext(&self.host, allow_plaintext)
     }
 }
 

@@ -8,7 +8,7 @@ use georepl::storage::{
     BookKeeperConfig, BookKeeperConnector, DigestAuth, MetadataServiceUri, Placement,
 };
 
-use super::address::SecretOptions;
+use super::address::{ALLOW_PLAINTEXT, SecretOptions, boolean};
 use super::secret::{Reference, Secret};
 
 const LOGIN: &str = "login";
@@ -36,6 +36,7 @@ pub(super) struct Access {
     /// The name in every bookie's certificate, if it is not the host name.
     bookie_name: Option<String>,
     pub(super) frame_bytes_max: Option<usize>,
+    allow_plaintext: bool,
 }
 
 impl Access {
@@ -58,7 +59,11 @@ impl Access {
                 };
                 self.frame_bytes_max = Some(bytes);
             }
-            _ => self.secrets.set(option, &SECRETS, &format!("{BOOKIE_NAME} or {FRAME_SIZE}"))?,
+            (ALLOW_PLAINTEXT, _) => self.allow_plaintext = boolean(option)?,
+            _ => {
+                let others = format!("{BOOKIE_NAME}, {FRAME_SIZE} or {ALLOW_PLAINTEXT}");
+                self.secrets.set(option, &SECRETS, &others)?;
+            }
         }
         Ok(())
     }
@@ -91,11 +96,13 @@ impl Access {
         if let Some(bytes) = self.frame_bytes_max {
             connector = connector.frame_bytes_max(bytes);
         }
+        connector.validate().map_err(Error::invalid)?;
         Ok(connector)
     }
 
     fn config(&self, uri: MetadataServiceUri) -> Result<BookKeeperConfig, Error> {
         let mut config = BookKeeperConfig::new(uri);
+        config.metadata.allow_plaintext = self.allow_plaintext;
         config.metadata.digest_auth = self.login(LOGIN, Reference::fetch)?;
         if let Some(pem) = self.pem(BOOKIE_TLS)? {
             let client = TlsClient::new(pem.ca.expose().as_bytes(), pem.identity())
@@ -138,6 +145,7 @@ impl Access {
             .written(&SECRETS)
             .chain(self.bookie_name.iter().map(|name| format!("{BOOKIE_NAME}={name}")))
             .chain(self.frame_bytes_max.map(|bytes| format!("{FRAME_SIZE}={bytes}")))
+            .chain(self.allow_plaintext.then(|| format!("{ALLOW_PLAINTEXT}=true")))
     }
 }
 
@@ -167,6 +175,7 @@ mod tests {
     fn options_are_shown_as_they_are_read() {
         for text in [
             "login=env:LOGIN",
+            "login=env:LOGIN&allow-plaintext=true",
             "sasl=env:S&zk-ca=env:A&zk-cert=env:C&zk-key=env:K&bookie-frame-size=8388608",
             "bookie-ca=file:/a/ca.pem",
             "login=file:/l&bookie-ca=env:CA&bookie-cert=file:/c&bookie-key=file:/k&bookie-name=bk",
@@ -198,6 +207,23 @@ mod tests {
             assert!(refused.contains(because), "{text}: {refused}");
             assert!(!refused.contains("s3cret"), "{refused}");
         }
+    }
+
+    #[test]
+    fn digest_login_beyond_loopback_needs_the_flag_and_sasl_does_not() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "bk:s3cret").unwrap();
+        let refusal = |servers: &str, options: &str| {
+            let options = options.replace("FILE", &format!("file:{}", file.path().display()));
+            let uri = format!("zk://{servers}/ledgers").parse().unwrap();
+            read(&options).unwrap().connector(uri).err().map(|error| error.to_string())
+        };
+        let refused = refusal("localhost,zk.example", "login=FILE").unwrap();
+        assert!(refused.contains("without TLS to ZooKeeper at zk.example:2181"), "{refused}");
+        assert!(refused.contains("allow-plaintext=true") && !refused.contains("s3cret"));
+        assert_eq!(refusal("localhost,[::1]:7", "login=FILE"), None);
+        assert_eq!(refusal("zk.example", "login=FILE&allow-plaintext=true"), None);
+        assert_eq!(refusal("zk.example", "sasl=FILE"), None);
     }
 
     #[test]

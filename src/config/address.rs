@@ -8,6 +8,9 @@ use std::num::NonZeroU16;
 
 use super::secret::Reference;
 
+/// The option that lets secrets cross a network without TLS, in every kind of address.
+pub(super) const ALLOW_PLAINTEXT: &str = "allow-plaintext";
+
 /// Why an address is invalid.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
@@ -71,6 +74,11 @@ pub(super) fn has_scheme(text: &str, kind: &str) -> bool {
 pub(crate) fn normalized(text: &str) -> String {
     let scheme = scheme(text).unwrap_or_default();
     format!("{}{}", scheme.to_ascii_lowercase(), &text[scheme.len()..])
+}
+
+/// Parses an option such as `allow-plaintext=true`.
+pub(super) fn boolean((name, value): (&str, &str)) -> Result<bool, String> {
+    value.parse().map_err(|_| format!("{name} in the address must be true or false"))
 }
 
 /// Parses an option such as `timeout=5` or `timeout=5s`.

@@ -64,6 +64,12 @@ impl Cluster {
         })
     }
 
+    /// Fails if a new ledger's password would reach ZooKeeper in clear text across a network.
+    pub(crate) fn check_password_transport(&self) -> Result<(), Error> {
+        let connector = self.access.connector(self.uri.clone())?;
+        connector.check_password_transport().map_err(Error::invalid)
+    }
+
     /// Reads the secrets of the address, without connecting.
     pub(crate) fn check_secrets(&self) -> Result<(), Error> {
         self.access.connector(self.uri.clone()).map(drop)

@@ -12,7 +12,8 @@ use georepl::peer::{Compression, PeerConfig, PeerRemote, PeerTls, Secret};
 use serde::{Deserialize, Serialize};
 
 use super::address::{
-    Address, Malformed, SecretOptions, check_name, normalized, seconds, write_suffix,
+    ALLOW_PLAINTEXT, Address, Malformed, SecretOptions, boolean, check_name, normalized, seconds,
+    write_suffix,
 };
 
 const SECRETS: [&str; 3] = ["ca", "cert", "key"];
@@ -97,9 +98,7 @@ impl Peer {
             ("compression", "lz4") => self.compression = Compression::Lz4,
             ("compression", "none") => self.compression = Compression::None,
             ("compression", _) => return Err(invalid("lz4 or none")),
-            ("allow-plaintext", _) => {
-                self.allow_plaintext = value.parse().map_err(|_| invalid("true or false"))?;
-            }
+            (ALLOW_PLAINTEXT, _) => self.allow_plaintext = boolean(option)?,
             _ => self.secrets.set(option, &SECRETS, OTHER_OPTIONS)?,
         }
         Ok(())
@@ -138,7 +137,7 @@ impl fmt::Display for Peer {
             self.keepalive_seconds.map(|seconds| format!("keepalive={seconds}")),
             self.connections.map(|count| format!("connections={count}")),
             (self.compression == Compression::Lz4).then(|| "compression=lz4".to_owned()),
-            self.allow_plaintext.then(|| "allow-plaintext=true".to_owned()),
+            self.allow_plaintext.then(|| format!("{ALLOW_PLAINTEXT}=true")),
         ];
         let options = self.secrets.written(&SECRETS).chain(others.into_iter().flatten());
         write_suffix(f, options, self.name())

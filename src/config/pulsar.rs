@@ -15,7 +15,8 @@ use georepl::replicator::pulsar::{
 use serde::{Deserialize, Serialize};
 
 use super::address::{
-    Address, Malformed, SecretOptions, check_name, normalized, scheme, seconds, write_suffix,
+    ALLOW_PLAINTEXT, Address, Malformed, SecretOptions, boolean, check_name, normalized, scheme,
+    seconds, write_suffix,
 };
 use super::reading::Reading;
 
@@ -28,6 +29,7 @@ pub(crate) struct Pulsar {
     admin: Option<String>,
     /// The values of [`OAUTH2`] that are set.
     oauth2: BTreeMap<String, String>,
+    allow_plaintext: bool,
     order: Order,
     timeout_seconds: Option<NonZeroU16>,
     options: Box<PulsarOptions>,
@@ -126,6 +128,7 @@ impl Pulsar {
             cluster: self.name().map(Into::into),
             token: secret(TOKEN)?,
             tls: authorities.map(|authorities| Tls { authorities, identity }),
+            allow_plaintext: self.allow_plaintext,
             order: self.order,
             ..PulsarConfig::new(&self.url)
         };
@@ -148,20 +151,10 @@ impl Pulsar {
                 self.options.subscription_prefix = Some(prefix.into())
             }
             ("listener", name) => self.options.listener = Some(name.into()),
-            ("trust-name", value) => {
-                self.options.trust_name =
-                    value.parse().map_err(|_| "trust-name in the address must be true or false")?;
-            }
-            ("accept-filtered", value) => {
-                self.options.accept_filtered = value
-                    .parse()
-                    .map_err(|_| "accept-filtered in the address must be true or false")?;
-            }
-            ("accept-quota", value) => {
-                self.options.accept_quota = value
-                    .parse()
-                    .map_err(|_| "accept-quota in the address must be true or false")?;
-            }
+            (ALLOW_PLAINTEXT, _) => self.allow_plaintext = boolean(option)?,
+            ("trust-name", _) => self.options.trust_name = boolean(option)?,
+            ("accept-filtered", _) => self.options.accept_filtered = boolean(option)?,
+            ("accept-quota", _) => self.options.accept_quota = boolean(option)?,
             ("payload-processors", "none") => self.options.assume_no_payload_processors = true,
             ("payload-processors", _) => {
                 return Err("payload-processors in the address can only be none".into());
@@ -212,6 +205,7 @@ impl FromStr for Pulsar {
             url: normalized(url),
             secrets,
             admin: None,
+            allow_plaintext: false,
             oauth2: BTreeMap::new(),
             timeout_seconds: None,
             options: Box::default(),
@@ -249,6 +243,7 @@ impl fmt::Display for Pulsar {
             (options.connections != default.connections)
                 .then(|| format!("connections={}", options.connections)),
             options.admin_rate.map(|rate| format!("admin-rate={rate}")),
+            self.allow_plaintext.then(|| format!("{ALLOW_PLAINTEXT}=true")),
         ];
         let oauth2 = self.oauth2.iter().map(|(name, value)| format!("{name}={value}"));
         let options = self.secrets.written(&SECRETS).chain(oauth2).chain(admin);
@@ -279,7 +274,7 @@ const OAUTH2_CREDENTIALS: &str = "oauth2-credentials";
 const OAUTH2_CA: &str = "oauth2-ca";
 const OAUTH2: [&str; 3] = ["oauth2-issuer", "oauth2-audience", "oauth2-scope"];
 const SECRETS: [&str; 6] = [CA, CERT, KEY, TOKEN, OAUTH2_CREDENTIALS, OAUTH2_CA];
-const OTHER_OPTIONS: &str = "oauth2-issuer, oauth2-audience, oauth2-scope, admin, admin-rate, order, timeout, listener, replicator-prefix, subscription-prefix, accept-filtered, accept-quota, payload-processors, trust-name or connections";
+const OTHER_OPTIONS: &str = "oauth2-issuer, oauth2-audience, oauth2-scope, admin, admin-rate, allow-plaintext, order, timeout, listener, replicator-prefix, subscription-prefix, accept-filtered, accept-quota, payload-processors, trust-name or connections";
 
 #[cfg(test)]
 mod tests {
@@ -292,6 +287,7 @@ mod tests {
             "/data/east",
             "zk://a:2181/ledgers#east",
             "pulsar://a:6650,b:6650",
+            "pulsar://a?token=env:T&allow-plaintext=true#east",
             "pulsar://a?oauth2-credentials=file:/k&oauth2-ca=env:C&oauth2-issuer=https://i/r&oauth2-scope=a+b",
             "pulsar://a?listener=l&replicator-prefix=r&subscription-prefix=s&accept-quota=true&payload-processors=none&trust-name=true&connections=2&admin-rate=50#east",
             "pulsar+ssl://a?ca=file:/ca&cert=env:C&key=env:K&token=file:/t&admin=https://a:8443&order=strict&timeout=9#east",
@@ -342,6 +338,7 @@ mod tests {
             ("pulsar://a#east?token=s3cret", "put options before it"),
             ("pulsar://a?trust-name=s3cret", "true or false"),
             ("pulsar://a?payload-processors=s3cret", "can only be none"),
+            ("pulsar://a?allow-plaintext=s3cret", "true or false"),
             ("pulsar://a?connections=0", "1 to 65535"),
             ("pulsar://a?admin-rate=0", "requests per second"),
             ("pulsar://a?oauth2-credentials=s3cret", "use file:PATH or env:NAME"),

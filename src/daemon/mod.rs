@@ -80,11 +80,6 @@ async fn serve_http(settings: &Settings) -> Result<Option<Server>, Error> {
     install_recorder();
     let server = Server::bind(*address, settings.clone()).await?;
     tracing::info!(address = %server.address(), "listening for HTTP");
-    if !address.ip().is_loopback() && settings.tls.is_none() {
-        tracing::warn!(
-            "HTTP is not encrypted; set http.cert and http.key, or use a trusted network"
-        );
-    }
     Ok(Some(server))
 }
 

@@ -9,6 +9,7 @@ use georepl::manager::Shard;
 use georepl::peer::{Access, ListenerConfig, PeerTls};
 use georepl::replicator::MemoryBudget;
 use georepl::storage::DurableConfig;
+use georepl::storage::net::is_loopback_ip;
 use georepl::{Error, Region, RegionBuilder};
 
 use super::{logging, retention, rules};
@@ -19,6 +20,9 @@ use crate::http::{self, Scope};
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
 const ENTRY_CACHE_BYTES: u64 = 32 << 20;
+
+const HTTP_PLAINTEXT_REMEDY: &str =
+    "set http.cert and http.key, or http.allow_plaintext = true on a trusted network";
 
 /// A configuration file, with what the command line adds to it.
 #[derive(Clone, Copy)]
@@ -142,7 +146,7 @@ fn overlap(a: SocketAddr, b: SocketAddr) -> bool {
 
 fn http(config: &Config, table: &HttpTable) -> Result<(SocketAddr, http::Settings), Error> {
     let (address, mut settings) = (table.listen.0, http::Settings::default());
-    let loopback = address.ip().is_loopback();
+    let loopback = is_loopback_ip(address.ip());
     for (scope, reference) in [
         (Scope::Admin, &table.token),
         (Scope::Messages, &table.message_token),
@@ -168,6 +172,9 @@ fn http(config: &Config, table: &HttpTable) -> Result<(SocketAddr, http::Setting
             return Err(config.error(key, "missing; TLS needs cert and key"));
         }
     };
+    settings
+        .check_plaintext(address, table.allow_plaintext)
+        .map_err(|why| config.error("http.listen", format!("{why}; {HTTP_PLAINTEXT_REMEDY}")))?;
     let is_url =
         |url: &String| ["http://", "https://"].iter().any(|it| normalized(url).starts_with(it));
     if !table.advertise.iter().all(is_url) {
@@ -199,17 +206,6 @@ fn listener(config: &Config, table: &ListenerTable) -> Result<ListenerConfig, Er
     listener.access = table.allow.as_ref().map(|peers| {
         peers.iter().fold(Access::default(), |access, (peer, topics)| access.allow(peer, &topics.0))
     });
-    if !listener.address.ip().is_loopback() {
-        let beyond = |needs| {
-            config.error("listener.listen", format!("an address beyond loopback needs {needs}"))
-        };
-        if listener.tls.is_none() && !listener.allow_plaintext {
-            return Err(beyond("TLS; set ca, cert and key, or allow_plaintext = true"));
-        }
-        if listener.access.is_none() {
-            return Err(beyond("a [listener.allow] table with each peer's topics"));
-        }
-    }
     let limits = &mut listener.limits;
     limits.connections = table.max_connections.map_or(limits.connections, u32::from);
     limits.topics = table.max_topics.map_or(limits.topics, u32::from);

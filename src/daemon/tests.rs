@@ -117,8 +117,18 @@ fn error_names_key_and_line_and_never_a_secret() {
         (9, "[remote.n]\nurl = 'pulsar://h?token=s3cret'", "line 10: remote.n.url: token in the"),
         (9, "[remote.n]\nurl = 'pulsar://h#m'", "line 10: remote.n.url: the address names"),
         (9, "[listener]\nlisten = 7650", "line 10: listener.listen: expected an IP address"),
-        (9, "[listener]\nlisten = 'localhost:7680'", "line 10: listener.listen: http.listen has"),
-        (9, "[listener]\nlisten = '0.0.0.0:1'", "line 10: listener.listen: an address beyond"),
+        (
+            9,
+            "[listener]\nlisten = 'localhost:7680'\nallow_plaintext = true\nallow.a = '*'",
+            "line 10: listener.listen: http.listen has",
+        ),
+        (9, "[listener]\nlisten = '0.0.0.0:1'", "line 9: listener: without TLS, any client"),
+        (9, "[listener]\nlisten = '[::1]:1'", "line 9: listener: without TLS, any client"),
+        (
+            9,
+            "[listener]\nlisten = '[::1]:1'\nallow_plaintext = true",
+            "line 9: listener: [::1]:1 needs an allow list",
+        ),
         (9, "[listener]\nlisten = '[::1]:1'\nkey = 'env:K'", "line 9: listener.ca: missing"),
     ] {
         let mut lines: Vec<_> = MINIMAL.lines().collect();
@@ -135,7 +145,7 @@ fn error_names_key_and_line_and_never_a_secret() {
 }
 
 #[test]
-fn http_beyond_loopback_needs_a_long_token() {
+fn http_beyond_loopback_needs_a_long_token_and_tls_or_the_flag() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let exposed = "region = 'w'\n[http]\nlisten = '0.0.0.0:7680'\n";
     assert!(load(exposed).err().unwrap().contains("line 3: http.listen: an address beyond"));
@@ -143,13 +153,47 @@ fn http_beyond_loopback_needs_a_long_token() {
     std::fs::write(&file, "short").unwrap();
     assert!(load(&with_token).err().unwrap().contains("needs 16 characters"));
     std::fs::write(&file, "sixteen-letters.").unwrap();
-    assert!(load(&with_token).is_ok());
+    let refusal = load(&with_token).err().unwrap();
+    assert!(refusal.contains("line 3: http.listen: 0.0.0.0:7680 is not a loopback"), "{refusal}");
+    assert!(refusal.contains("http.cert and http.key, or http.allow_plaintext"), "{refusal}");
+    assert!(load(format!("{with_token}\nallow_plaintext = true")).is_ok());
+    assert!(load(with_token.replace("0.0.0.0", "[::1]")).is_ok());
+
+    let identity = tempfile::NamedTempFile::new().unwrap();
+    let (cert, key) = georepl_tests::certificates::Authority::new().issue(&["west"]);
+    std::fs::write(&identity, cert + &key).unwrap();
+    let path = identity.path().display();
+    assert!(load(format!("{with_token}\ncert = 'file:{path}'\nkey = 'file:{path}'")).is_ok());
+}
+
+#[test]
+fn address_that_would_expose_a_secret_is_refused_with_its_key() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "user:s3cret").unwrap();
+    let source = "source = 'pulsar://localhost?admin=http://localhost#west'\n";
+    for (key, text) in [
+        ("source", "source = 'pulsar://w?admin=https://w&token=FILE#west'"),
+        ("remote.east.url", "region = 'w'\nremote.east.url = 'pulsar://e?token=FILE'"),
+        ("region", "region = 'zk://z/ledgers?login=FILE#west'"),
+        ("remote.east", "region = 'w'\nremote.east.url = 'zk://z/ledgers?login=FILE'"),
+        ("from_bookies", &format!("{source}from_bookies = 'zk://z/ledgers?login=FILE'")),
+    ] {
+        let check = |options: &str| {
+            let text = text.replace("FILE", &format!("file:{}{options}", file.path().display()));
+            check::warnings(&load(text)?).map_err(|error| error.to_string())
+        };
+        let refusal = check("").unwrap_err();
+        assert!(refusal.contains(&format!(": {key}: ")), "{refusal}");
+        assert!(refusal.contains("allow-plaintext=true"), "{refusal}");
+        assert_eq!(check("&allow-plaintext=true"), Ok(vec![]), "{key}");
+    }
 }
 
 #[test]
 fn units_are_applied() {
     let text = "region = 'w'\nshutdown_timeout = '1m 30s'\nlimits.memory = '1.5 GiB'\n\
-                [listener]\nlisten = '127.0.0.1:0'\nmax_frame_size = '6MB'\nmax_topics = 7";
+                [listener]\nlisten = '127.0.0.1:0'\nmax_frame_size = '6MB'\nmax_topics = 7\n\
+                allow_plaintext = true\nallow.a = '*'";
     let settings = load(text).unwrap();
     assert_eq!(settings.shutdown_timeout(), Duration::from_secs(90));
     assert_eq!(settings.memory_bytes(), 3 << 29);

@@ -4,12 +4,11 @@
 //! therefore local only if its `Host` is a loopback name, which defeats DNS rebinding. A browser
 //! resends Basic credentials by itself, so they grant only monitoring.
 
-use std::net::IpAddr;
-
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, StatusCode};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use georepl::storage::net::is_loopback;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
@@ -162,10 +161,6 @@ fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 fn is_direct(headers: &HeaderMap) -> bool {
     let proxied = ["forwarded", "x-forwarded-for", "x-real-ip"].map(|it| headers.contains_key(it));
     let authority = text(headers, "host").and_then(|host| host.parse::<Authority>().ok());
-    let is_loopback = |host: &str| {
-        host.eq_ignore_ascii_case("localhost")
-            || host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
-    };
     !proxied.contains(&true) && authority.is_some_and(|it| is_loopback(it.host()))
 }
 

@@ -9,7 +9,7 @@ use axum::Router;
 use futures::FutureExt;
 use georepl::Error;
 use georepl::storage::autorecovery::AutoRecovery;
-use georepl::storage::net::{Admission, Stream, Ticket};
+use georepl::storage::net::{Admission, Stream, Ticket, is_loopback_ip};
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -57,7 +57,7 @@ impl Server {
         let failed = |error| Error::other(format!("cannot listen for HTTP on {address}: {error}"));
         let socket = TcpListener::bind(address).await.map_err(failed)?;
         let address = socket.local_addr().map_err(failed)?;
-        let state = Arc::new(State::new(role, address.ip().is_loopback(), settings));
+        let state = Arc::new(State::new(role, is_loopback_ip(address.ip()), settings));
         let (closing, mut listener) = (watch::Sender::new(false), JoinSet::new());
         listener.spawn(accept(socket, state.clone(), closing.subscribe()));
         Ok(Self { address, state, closing, listener, sampler: JoinSet::new() })

@@ -1,9 +1,11 @@
 //! What the request handlers share.
 
+use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use georepl::cursor::check_topic_name;
+use georepl::storage::net::permits_plaintext;
 use georepl::{Admin, TopicHeld};
 use parking_lot::Mutex;
 use serde::Deserialize;
@@ -29,6 +31,18 @@ pub(crate) struct Settings {
 impl Settings {
     /// The upper bound of `body_bytes_max`.
     pub(crate) const BODY_BYTES_LIMIT: usize = upload::POOL_BYTES;
+
+    /// Fails if the clients of a listener on this address would send their tokens across a network in clear text.
+    pub(crate) fn check_plaintext(
+        &self,
+        address: SocketAddr,
+        allow_plaintext: bool,
+    ) -> std::result::Result<(), String> {
+        if self.tls.is_some() || permits_plaintext(&address.ip().to_string(), allow_plaintext) {
+            return Ok(());
+        }
+        Err(format!("{address} is not a loopback address, so tokens would reach it without TLS"))
+    }
 }
 
 impl Default for Settings {

@@ -138,6 +138,9 @@ fn http_serves_the_single_replica_ledgers_at_risk_to_the_holder_of_the_token() {
     assert_refused(&run(&["0.0.0.0:0"]), 2, "--http-token: an address beyond loopback");
     assert_refused(&run(&["127.0.0.1:0", "--once"]), 2, "cannot be used with");
 
+    let long = format!("file:{}", super::file("long-http-token", b"sixteen-letters.").display());
+    assert_refused(&run(&["0.0.0.0:0", "--http-token", &long]), 2, "or --allow-plaintext");
+
     let token = format!("file:{}", super::file("http-token", b"s3cret").display());
     let args = ["autorecovery", "run", "--region", &site.west, "--http", "localhost:0"];
     let mut child = spawn(&[&args[..], &["--http-token", &token]].concat(), Stdio::null());

@@ -10,6 +10,8 @@ use georepl_tests::link::Link;
 use super::site::{Server, Site, assert_ok, eventually};
 use super::{assert_refused, report, run, spawn, words};
 
+const PLAINTEXT: [&str; 3] = ["--allow-plaintext", "--allow", "west=*"];
+
 /// Starts a listener on a free port, and returns its address.
 fn listen(region: &str, more: &[&str]) -> (Server, String) {
     let args = [&["serve", "--region", region, "--listen", "127.0.0.1:0"], more].concat();
@@ -28,7 +30,7 @@ fn on(command: &str, site: &Site, to: &str, more: &[&str]) -> Output {
 #[test]
 fn peer_receives_topics_with_or_without_a_name_in_its_address() {
     let site = Site::new();
-    let (server, address) = listen(&site.east, &[]);
+    let (server, address) = listen(&site.east, &PLAINTEXT);
     for (line, suffix) in [("one", "#east"), ("two", "&compression=lz4")] {
         site.publish(&[line]);
         let to = format!("georepl://{address}?timeout=60{suffix}");
@@ -41,7 +43,8 @@ fn peer_receives_topics_with_or_without_a_name_in_its_address() {
     let misnamed = format!("georepl://{address}?timeout=60#north");
     assert_refused(&on("replicate", &site, &misnamed, &["orders"]), 1, "is east, not north");
     let other = Site::new();
-    let taken = run(&["serve", "--region", &other.east, "--listen", &address]);
+    let taken =
+        run(&[&["serve", "--region", &other.east, "--listen", &address], &PLAINTEXT[..]].concat());
     assert_refused(&taken, 1, "cannot listen on");
     assert_eq!(server.terminate().0, Some(0));
 }
@@ -60,7 +63,7 @@ fn follower_waits_for_the_peer_and_outlasts_its_crash() {
     let _follower = Server { stderr: BufReader::new(child.stderr.take().unwrap()), child };
     for (line, expected) in [("1", &["0", "1"][..]), ("2", &["0", "1", "2"])] {
         site.publish(&[line]);
-        let (_killed_on_drop, address) = listen(&site.east, &[]);
+        let (_killed_on_drop, address) = listen(&site.east, &PLAINTEXT);
         link.lead_to(address.parse().ok());
         let consumed = || words(&run(&["consume", "--region", &site.east, "orders"])).0;
         assert!(eventually(|| consumed().lines().eq(expected.iter().copied())));
@@ -101,6 +104,9 @@ fn invalid_listener_flags_are_refused_before_a_region_is_created() {
     for (flags, because) in [
         (&["--allow", "west"][..], "west=orders,payments"),
         (&["--cert", "file:x"], "--ca"),
+        (&[], "--allow-plaintext"),
+        (&["--allow", "west=*"], "--allow-plaintext"),
+        (&["--allow-plaintext"], "needs an allow list"),
         (&pasted, "--ca: use file:PATH or env:NAME"),
     ] {
         let output =

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use georepl_tests::daemon::{Daemon, HTTP, topic_path, until};
+use georepl_tests::daemon::{Daemon, HTTP, LISTENER, topic_path, until};
 use georepl_tests::rig::Rig;
 use serde_json::{Value, json};
 
@@ -32,8 +32,7 @@ fn daemons_divide_the_topics_and_take_over_from_a_killed_one() {
     let rig = Rig::up(&["--bookies", "3", "--no-autorecovery"]);
     let (address, home) = (format!("{}#real", rig.uri()), tempfile::tempdir().unwrap());
     let start = |name: &str, config: &str| Daemon::start(BINARY, &home.path().join(name), config);
-    let listener = "[listener]\nlisten = '127.0.0.1:0'\n";
-    let east_config = format!("region = 'east'\n{HTTP}{listener}");
+    let east_config = format!("region = 'east'\n{HTTP}{LISTENER}");
     let east = start("east", &east_config);
     let rules = |name: &str, hosts: String| {
         format!(
@@ -42,7 +41,7 @@ fn daemons_divide_the_topics_and_take_over_from_a_killed_one() {
         )
     };
     let to_east = rules("east", east.listener().to_string());
-    let config = format!("region = '{address}'\n{HTTP}{listener}{to_east}");
+    let config = format!("region = '{address}'\n{HTTP}{LISTENER}{to_east}");
     let topics: Vec<_> = (0..TOPICS).map(|n| format!("divided-{n}")).collect();
 
     let mut first = start("first", &config);
@@ -138,7 +137,7 @@ fn daemons_divide_the_topics_and_take_over_from_a_killed_one() {
     }
 
     // The first daemon dies with a backlog, which no client touches afterwards.
-    east.reload(&format!("region = 'east'\n{HTTP}{listener}"));
+    east.reload(&format!("region = 'east'\n{HTTP}{LISTENER}"));
     east.signal("STOP");
     for (daemon, share) in [&first, &second].into_iter().zip(&shares) {
         share.iter().for_each(|topic| daemon.publish(topic, &lines(30, 1_000)));
@@ -163,8 +162,7 @@ fn follower_gets_the_expired_topics_that_another_daemon_owned() {
     let rig = Rig::up(&["--bookies", "3", "--no-autorecovery"]);
     let (address, home) = (format!("{}#real", rig.uri()), tempfile::tempdir().unwrap());
     let start = |name: &str, config: &str| Daemon::start(BINARY, &home.path().join(name), config);
-    let east =
-        start("east", &format!("region = 'east'\n{HTTP}[listener]\nlisten = '127.0.0.1:0'\n"));
+    let east = start("east", &format!("region = 'east'\n{HTTP}{LISTENER}"));
     let config = format!("region = '{address}'\n{HTTP}");
     let mut other = start("other", &config);
     other.publish("held-first", &lines(0, 5));

@@ -46,7 +46,7 @@ fn version_1_client_replicates_and_verifies() {
 
 fn replay_connections(release: &str) {
     let regions = Regions::of(&format!("{release}/regions.tar.gz"));
-    let (_server, line) = regions.serve_east("--listen 127.0.0.1:0");
+    let (_server, line) = regions.serve_east("--listen 127.0.0.1:0 --allow-plaintext --allow *=*");
     let mut words = line.split(|c: char| !c.is_ascii_digit() && !".:".contains(c));
     let address: SocketAddr = words.find_map(|word| word.parse().ok()).expect(&line);
     for row in rows(&format!("{release}/peer.jsonl")) {

@@ -16,6 +16,7 @@ MINIMAL: Values = {
     "source": {"address": "pulsar://127.0.0.1:1?admin=http://127.0.0.1:1#west"},
     "remote": {"address": "pulsar://127.0.0.1:2?admin=http://127.0.0.1:2#east"},
     "match": "shop/*",
+    "http": {"allowPlaintext": True},
 }
 MONITORED: Values = {"serviceMonitor": {"enabled": True}, "prometheusRule": {"enabled": True}}
 # The commit of 0.1.4, the first release with the chart.

@@ -20,6 +20,8 @@ class Guide:
         }
         (directory / "packaging").symlink_to(ROOT / "packaging")
         (directory / "ca.pem").write_bytes(clusters.ca.read_bytes())
+        for suffix in ("pem", "key"):
+            (directory / f"http.{suffix}").write_bytes((clusters.directory / f"server.{suffix}").read_bytes())
         for cluster in ("west", "east"):
             (directory / f"{cluster}.token").write_text(clusters.token("georepl") + "\n")
 

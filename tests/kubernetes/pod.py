@@ -115,8 +115,9 @@ class Pod:
             self.process.kill()
             return self.process.wait()
 
-    def get(self, path: str, token: str = "", scheme: str = "http") -> str | None:
+    def get(self, path: str, token: str = "", scheme: str = "") -> str | None:
         """The body of a successful response. Like a kubelet's probe, it does not verify the certificate."""
+        scheme = scheme or self.container["livenessProbe"]["httpGet"]["scheme"].lower()
         url = f"{scheme}://{self.host}:{self.container['ports'][0]['containerPort']}{path}"
         request = urllib.request.Request(url, headers={"Authorization": f"Bearer {token}"} if token else {})
         tls = urllib.request.HTTPSHandler(context=ssl._create_unverified_context())

@@ -13,7 +13,7 @@ from common import CHART, ROOT, run, until
 OPERATOR = "github.com/prometheus-operator/prometheus-operator@v0.85.0"
 
 
-def test_three_values_suffice_and_the_version_is_the_workspaces(helm, render):
+def test_four_values_suffice_and_the_version_is_the_workspaces(helm, render):
     assert helm("lint --strict", {}).returncode == 0
     version = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
     assert render({})["StatefulSet"]["spec"]["template"]["spec"]["containers"][0]["image"] == f"georepl:{version}"
@@ -39,6 +39,7 @@ def test_three_values_suffice_and_the_version_is_the_workspaces(helm, render):
         ({"extraEnv": [{"name": "TOKIO_WORKER_THREADS", "value": 2}]}, "extraEnv"),
         ({"source": {"address": "pulsar://w?admin=http://w&token=env:JWT#west"}}, "extraEnv lacks"),
         ({"match": []}, "match needs"),
+        ({"http": {"allowPlaintext": False}}, "http.certificateSecret.name, or set http.allowPlaintext"),
         ({"source": {"address": ""}}, "source.address needs"),
         ({"remote": {"address": "pulsar://east:6650#east"}}, "remote.address needs"),
         ({"remote": {"address": "pulsar://east:6650?admin=http://east"}}, "remote.address needs"),
@@ -49,6 +50,12 @@ def test_three_values_suffice_and_the_version_is_the_workspaces(helm, render):
 def test_mistake_is_refused_by_name(helm, values, cause):
     done = helm("template georepl", values)
     assert done.returncode == 1 and cause in done.stderr and "s3cret" not in done.stderr, done.stderr
+
+
+def test_plaintext_is_allowed_only_without_a_certificate(render):
+    assert config_of(render({}))["http"]["allow_plaintext"] is True
+    secured = config_of(render({"http": {"certificateSecret": {"name": "tls"}}}))["http"]
+    assert "cert" in secured and "allow_plaintext" not in secured
 
 
 def with_one_null(values):

@@ -121,7 +121,7 @@ def test_pod_is_not_ready_with_a_refused_token(api, node, clusters, tmp_path):
     clusters.create("refused")
     guide = Guide(api, node, clusters, "refused", tmp_path)
     (tmp_path / "west.token").write_text(clusters.token("georepl", exp=1))
-    *preparation, install = guide.commands("Install")[:4]
+    *preparation, install = guide.commands("Install")[:5]
     for command in preparation:
         guide.run(command)
     assert install.startswith("helm install") and guide.attempt(f"{install} --timeout 15s")[0] == 1

@@ -20,7 +20,7 @@ def test_peak_with_a_frozen_remote_is_below_the_limit(
     tenant = f"frozen-{limit_mib}-{message_kib}"
     orders = clusters.create(tenant, PARTITIONS)
     guide = Guide(api, node, clusters, tenant, tmp_path)
-    for command in guide.commands("Install")[:3]:
+    for command in guide.commands("Install")[:4]:
         guide.run(command)
     assert guide.upgrade(f"--install --set shards=1,resources.limits.memory={limit_mib}Mi")[0] == 0
     pod, token = node.pods["georepl-0"], guide.token()

@@ -9,7 +9,7 @@ from common import CHART, ROOT, run
 from guide import Guide
 
 # The generated monitoring token differs in each rendering.
-STABLE = {**MONITORED, "http": {"tokenSecret": {"name": "monitor"}}}
+STABLE = {**MONITORED, "http": {"allowPlaintext": True, "tokenSecret": {"name": "monitor"}}}
 
 
 def test_alert_rules_are_those_of_the_examples():

@@ -7,6 +7,10 @@ import yaml
 from chart import MINIMAL, MONITORED, config_of, pod_of
 from common import until
 
+# The released chart has no http.allowPlaintext, so these tests use the value that both charts accept.
+HTTPS = {"certificateSecret": {"name": "tls"}}
+REQUIRED = {**MINIMAL, "http": HTTPS}
+
 
 @pytest.fixture
 def installed(api):
@@ -40,6 +44,7 @@ def test_released_values_render_the_same_pods(render, released, release):
     values = yaml.safe_load((released / "values.yaml").read_text())
     for side in ("source", "remote"):
         values[side] |= {**MINIMAL[side], "tokenSecret": {"name": side, "key": "jwt"}}
+    values["http"] |= HTTPS
     values |= {
         **MONITORED,
         "match": ["shop/*"],
@@ -49,7 +54,8 @@ def test_released_values_render_the_same_pods(render, released, release):
         "podAnnotations": {"owner": "b"},
         "global": {"imageRegistry": "mirror.example"},
     }
-    old, new = render(values, release, chart=released), render(values, release)
+    old = render(values, release, chart=released, required=REQUIRED)
+    new = render(values, release, required=REQUIRED)
     assert new.keys() == old.keys()
     assert all(new[kind]["metadata"]["name"] == old[kind]["metadata"]["name"] for kind in old)
     assert config_of(new) == config_of(old)
@@ -63,18 +69,28 @@ def test_released_values_render_the_same_pods(render, released, release):
 # With --reuse-values, Helm takes the defaults of the old chart, so every newer value is missing.
 @pytest.mark.parametrize("flags", ["", "--reuse-values"])
 def test_upgrade_keeps_the_objects_and_the_token(cluster_helm, released, installed, flags):
-    succeed(cluster_helm("install dr", {}, chart=released))
+    succeed(cluster_helm("install dr", {}, chart=released, required=REQUIRED))
     before = installed()
     assert len(before) == 4
-    succeed(cluster_helm(f"upgrade dr {flags}", {}))
+    succeed(cluster_helm(f"upgrade dr {flags}", {}, required=REQUIRED))
     assert installed() == before
 
 
+def test_upgrade_of_a_release_without_a_certificate_needs_the_flag(cluster_helm, released, installed):
+    required = {key: value for key, value in MINIMAL.items() if key != "http"}
+    succeed(cluster_helm("install dr", {}, chart=released, required=required))
+    before = installed()
+    assert "http.allowPlaintext" in cluster_helm("upgrade dr", {}, required=required).stderr
+    assert installed() == before
+    succeed(cluster_helm("upgrade dr --reuse-values --set http.allowPlaintext=true", {}, required=required))
+    assert installed().keys() == before.keys()
+
+
 def test_upgrade_under_an_alias_keeps_the_objects_and_admits_a_second_alias(cluster_helm, released, installed):
-    old = cluster_helm.parent([{"alias": "north"}], {"north": MINIMAL}, released)
+    old = cluster_helm.parent([{"alias": "north"}], {"north": REQUIRED}, released)
     succeed(cluster_helm("install dr", {}, **old))
     before = installed()
-    new = cluster_helm.parent([{"alias": "north"}, {"alias": "south"}], {"north": MINIMAL, "south": MINIMAL})
+    new = cluster_helm.parent([{"alias": "north"}, {"alias": "south"}], {"north": REQUIRED, "south": REQUIRED})
     # The second upgrade finds the labels that the first has written.
     for values in ({}, {}, {"north": {"nameOverride": "georepl"}}):
         succeed(cluster_helm("upgrade dr", values, **new))

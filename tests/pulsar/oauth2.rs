@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
-use georepl::replicator::pulsar::wire::{self, Command, ServerError};
-use georepl::replicator::pulsar::{OAuth2, PulsarError, PulsarRemote, Remedy, Secret};
+use georepl::replicator::pulsar::wire::{self, Command, LookupKind, ServerError};
+use georepl::replicator::pulsar::{
+    OAuth2, PulsarConfig, PulsarError, PulsarOptions, PulsarRemote, Remedy, Secret,
+};
 use georepl_tests::broker::{Broker, Deed, say};
 use georepl_tests::issuer::Issuer;
 
+use crate::protocol::refer;
 use crate::shell::Shell;
 use crate::west::{PATIENCE, TOPIC, West, drained, names, stored, until};
 
@@ -173,14 +176,74 @@ async fn address_options_reach_the_issuer_and_errors_show_no_secret() {
     assert!(issuer.state().requests[1].ends_with("&audience=urn%3Aeast&scope=a%20b"));
 }
 
-#[tokio::test]
-async fn secrets_do_not_leave_tls() {
-    let (mut west, _broker, _issuer) = start().await;
-    let refusal = |west: &West| {
-        PulsarRemote::with_options(west.east.clone(), west.options.clone()).unwrap_err().to_string()
-    };
-    west.east.service_url = west.east.service_url.replace("pulsar:", "pulsar+ssl:");
-    let authorities = Secret::Text("unused".into());
-    west.east.tls = Some(georepl::replicator::pulsar::Tls { authorities, identity: None });
-    assert!(refusal(&west).contains("without TLS"));
+#[test]
+fn address_that_would_expose_a_secret_is_refused_unless_it_allows_plaintext() {
+    let secret = Secret::Text("s3cret".into());
+    let (tls, https, local) = ("pulsar+ssl://a.example", "https://a.example", "http://localhost");
+    for (service, admin, issuer, exposed) in [
+        (tls, https, None, None),
+        (tls, local, Some(local), None),
+        ("pulsar://[::1]", https, Some(https), None),
+        ("pulsar://localhost,b.example", https, None, Some("b.example:6650")),
+        ("pulsar://b.example", https, Some(https), Some("b.example:6650")),
+        (tls, "http://localhost,b.example/pulsar", None, Some("b.example:80")),
+        (tls, "http://b.example", Some(https), Some("b.example:80")),
+        ("pulsar://localhost", local, Some("http://b.example/realm"), Some("b.example:80")),
+    ] {
+        let (mut config, mut options) = (PulsarConfig::new(service), PulsarOptions::default());
+        config.admin_url = Some(admin.into());
+        assert!(PulsarRemote::new(config.clone()).is_ok(), "{service} has no secret yet");
+        match issuer {
+            Some(issuer) => options.oauth2 = Some(OAuth2::new(issuer, secret.clone())),
+            None => config.token = Some(secret.clone()),
+        }
+        let refusal = PulsarRemote::with_options(config.clone(), options.clone()).err();
+        let refusal = refusal.map(|error| error.to_string());
+        assert_eq!(refusal.is_some(), exposed.is_some(), "{service} {admin}: {refusal:?}");
+        if let Some((refusal, host)) = refusal.zip(exposed) {
+            assert!(refusal.contains(&format!("without TLS to {host}")), "{refusal}");
+            assert!(refusal.contains("allow-plaintext=true"), "{refusal}");
+        }
+        config.allow_plaintext = true;
+        assert!(PulsarRemote::with_options(config, options).is_ok(), "{service} {admin}");
+    }
+}
+
+/// Reaches the same mock server, by an address that is not a loopback address.
+fn beyond_loopback(url: &str) -> String {
+    url.replace("127.0.0.1", "0.0.0.0")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn token_follows_a_lookup_beyond_loopback_only_if_plaintext_is_allowed() {
+    let ((mut west, door), owner) = (West::with_broker().await, Broker::start().await);
+    west.east.token = Some(Secret::Text("s3cret".into()));
+    refer(&door, &beyond_loopback(owner.url()), LookupKind::Connect, false);
+    west.publish(1, 50).await;
+    let replicator = west.start().await;
+    names(&replicator, "the token would be sent without TLS to 0.0.0.0").await;
+    assert!(owner.state().heard.is_empty());
+    replicator.shutdown(PATIENCE).await;
+
+    let mut west = West::new(TOPIC, door.url()).await;
+    (west.east.token, west.east.allow_plaintext) = (Some(Secret::Text("s3cret".into())), true);
+    west.publish(1, 50).await;
+    drained(&west.start().await).await;
+    assert_eq!((tokens(&owner), stored(&owner)), (vec!["s3cret".to_owned()], vec![0]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn credentials_reach_a_token_endpoint_beyond_loopback_only_if_plaintext_is_allowed() {
+    for allow_plaintext in [false, true] {
+        let (mut west, _broker, issuer) = start().await;
+        issuer.state().endpoint_base = Some(beyond_loopback(issuer.url()));
+        west.east.allow_plaintext = allow_plaintext;
+        west.publish(1, 50).await;
+        let replicator = west.start().await;
+        match allow_plaintext {
+            true => drained(&replicator).await,
+            false => names(&replicator, "credentials would be sent without TLS to 0.0.0.0").await,
+        }
+        assert_eq!(issuer.state().requests.len(), usize::from(allow_plaintext));
+    }
 }

@@ -29,7 +29,7 @@ pub(crate) fn refuse(broker: &Broker, numbers: Range<u64>) {
 }
 
 /// Answers lookups with `url`.
-fn refer(broker: &Broker, url: &str, kind: LookupKind, proxy: bool) {
+pub(crate) fn refer(broker: &Broker, url: &str, kind: LookupKind, proxy: bool) {
     let answer = wire::LookupResponse {
         broker_service_url: Some(url.into()),
         response: Some(kind as i32),

@@ -17,6 +17,9 @@ use crate::http::Client;
 pub const TOKEN: &str = "token-of-the-tests";
 /// An `[http]` table with a free port and [`TOKEN`].
 pub const HTTP: &str = "[http]\nlisten = '127.0.0.1:0'\ntoken = 'env:GEOREPL_TEST_TOKEN'\n";
+/// A `[listener]` table with a free port and without TLS. It lets every peer write every topic.
+pub const LISTENER: &str =
+    "[listener]\nlisten = '127.0.0.1:0'\nallow_plaintext = true\nallow.'*' = '*'\n";
 
 /// A running daemon. Dropping it kills the process.
 pub struct Daemon {

@@ -20,6 +20,8 @@ pub struct State {
     pub requests: Vec<String>,
     /// The token to issue. Default: `token-N` for request N.
     pub token: Option<String>,
+    /// The URL below which the token endpoint is announced, if it is not the issuer's.
+    pub endpoint_base: Option<String>,
     /// Default: an hour.
     pub expires_in: Option<u64>,
     /// Whether the token endpoint returns 503.
@@ -64,7 +66,8 @@ impl Issuer {
             .take(length.and_then(|text| text.parse().ok()).unwrap_or(0))
             .read_to_string(&mut form)?;
         let (status, body) = if head.starts_with("GET /realm/.well-known/openid-configuration ") {
-            (200, json!({ "token_endpoint": format!("{}/token", self.url) }))
+            let base = self.state().endpoint_base.clone().unwrap_or_else(|| self.url.clone());
+            (200, json!({ "token_endpoint": format!("{base}/token") }))
         } else if head.starts_with("POST /realm/token ") {
             self.state().respond(form)
         } else {

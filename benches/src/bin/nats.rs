@@ -114,7 +114,8 @@ fn drain(
     let [west, east] = ["west", "east"].map(|name| directory.path().join(name));
     let address = format!("127.0.0.1:{}", free_ports()?[0]);
     let mut servers = Vec::new();
-    for (region, serve) in [(&west, "serve".into()), (&east, format!("serve --listen {address}"))] {
+    let listen = format!("serve --listen {address} --allow-plaintext --allow west=*");
+    for (region, serve) in [(&west, "serve".into()), (&east, listen)] {
         run(&mut [&mut binary.on(region, "quorums --set 1,1,1")?], 0)?;
         servers.push(Process(binary.on(region, &serve)?.stderr(Stdio::null()).spawn()?));
     }

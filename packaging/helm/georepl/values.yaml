@@ -1,11 +1,13 @@
-# Set source.address, remote.address and match. docs/operations/kubernetes.md is the guide, and
-# docs/reference/configuration.md describes the replication's settings.
+# Set source.address, remote.address, match, and http.certificateSecret or http.allowPlaintext.
+# docs/operations/kubernetes.md is the guide, and docs/reference/configuration.md describes the
+# replication's settings.
 #
 # For a parent chart, `enabled` and `global` are accepted too. Only the parent's `condition` reads
 # `enabled`, and this chart reads nothing from `global`.
 
 source:
-  # Such as pulsar://west:6650?admin=http://west:8080#west
+  # Such as pulsar+ssl://west:6651?admin=https://west:8443#west. With a token or OAuth2, an address
+  # that has pulsar:// or http:// needs &allow-plaintext=true before the #.
   address: ""
   # Existing Secrets in the release's namespace. A replaced value takes effect without a restart.
   tokenSecret: {name: "", key: token}
@@ -19,7 +21,7 @@ source:
   fromBookies: ""
 
 remote:
-  # Such as pulsar://east:6650?admin=http://east:8080#east
+  # Such as pulsar+ssl://east:6651?admin=https://east:8443#east
   address: ""
   tokenSecret: {name: "", key: token}
   caSecret: {name: "", key: ca.crt}
@@ -90,6 +92,8 @@ http:
   tokenSecret: {name: "", key: token}
   # Of the type kubernetes.io/tls. It turns HTTPS on.
   certificateSecret: {name: ""}
+  # Serves HTTP without a certificate. The monitoring token then crosses the network in clear text.
+  allowPlaintext: false
 
 # The other keys of the daemon's configuration file, with their names and tables. The chart refuses a
 # key that one of the values above sets. For example:

@@ -133,7 +133,9 @@ impl Setup {
 }
 
 fn loopback() -> ListenerConfig {
-    ListenerConfig::new("127.0.0.1:0".parse().unwrap())
+    let mut config = ListenerConfig::new("127.0.0.1:0".parse().unwrap());
+    (config.allow_plaintext, config.access) = (true, Some(Access::default().allow("*", ["*"])));
+    config
 }
 
 fn client(listener: &PeerListener) -> PeerRemote {
@@ -320,13 +322,15 @@ async fn invalid_names_and_the_listeners_own_are_refused() {
 }
 
 #[test]
-fn address_beyond_loopback_needs_tls_or_the_flag_and_an_allow_list() {
-    let mut config = ListenerConfig::new("0.0.0.0:7650".parse().unwrap());
-    assert_says(config.validate().unwrap_err(), "configure TLS, or set allow-plaintext");
-    config.allow_plaintext = true;
-    assert_says(config.validate().unwrap_err(), "needs an allow list");
-    config.access = Some(Access::default());
-    assert_eq!(config.validate(), Ok(()));
-    config.limits.buffer_bytes = 8 << 20;
-    assert_says(config.validate().unwrap_err(), "four times the maximum frame size");
+fn listener_without_tls_needs_the_flag_and_an_allow_list_also_on_loopback() {
+    for address in ["0.0.0.0:7650", "127.0.0.1:7650", "[::1]:7650"] {
+        let mut config = ListenerConfig::new(address.parse().unwrap());
+        assert_says(config.validate().unwrap_err(), "allow_plaintext = true (--allow-plaintext)");
+        config.allow_plaintext = true;
+        assert_says(config.validate().unwrap_err(), "needs an allow list");
+        config.access = Some(Access::default());
+        assert_eq!(config.validate(), Ok(()));
+        config.limits.buffer_bytes = 8 << 20;
+        assert_says(config.validate().unwrap_err(), "four times the maximum frame size");
+    }
 }

@@ -13,7 +13,7 @@
 //! use georepl_replicator::{Replicator, ReplicatorConfig};
 //!
 //! # async fn replicate(orders: ManagedLedger) -> Result<(), Box<dyn std::error::Error>> {
-//! let mut config = PulsarConfig::new("pulsar://pulsar.east.example:6650");
+//! let mut config = PulsarConfig::new("pulsar+ssl://pulsar.east.example:6651");
 //! config.cluster = Some("east".into());
 //! config.token = Some(Secret::File("/etc/georepl/token".into()));
 //! let east = Arc::new(PulsarRemote::connect(config).await?);

@@ -23,7 +23,8 @@ pub(crate) enum RecoveryCommand {
 Examples:
   RUST_LOG=info georepl autorecovery run --metadata zk://zk1:2181/ledgers --rate 50MiB
   georepl autorecovery run --metadata zk://zk1:2181/ledgers --http 127.0.0.1:7680
-  georepl autorecovery run --metadata zk://zk1:2181/ledgers --http 0.0.0.0:7680 --http-token file:token
+  georepl autorecovery run --metadata zk://zk1:2181/ledgers --http 0.0.0.0:7680 --http-token file:token \\
+      --http-cert file:cert.pem --http-key file:key.pem
   georepl autorecovery run --region data/west --once --check")]
     Run {
         #[command(flatten)]
@@ -50,6 +51,9 @@ Examples:
         /// Its private key (PEM)
         #[arg(long, value_name = "SECRET", requires = "http_cert")]
         http_key: Option<String>,
+        /// Serve HTTP beyond loopback without TLS. The token then crosses the network in clear text
+        #[arg(long, requires = "http", conflicts_with = "http_cert")]
+        allow_plaintext: bool,
         #[command(flatten)]
         limits: LimitArgs,
     },

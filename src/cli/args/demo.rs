@@ -85,7 +85,7 @@ pub(crate) enum FarSide {
 
 fn loopback(text: &str) -> Result<SocketAddr, &'static str> {
     let address = text.replacen("localhost:", "127.0.0.1:", 1).parse::<SocketAddr>().ok();
-    address.filter(|address| address.ip().is_loopback()).ok_or(
+    address.filter(|address| georepl::storage::net::is_loopback_ip(address.ip())).ok_or(
         "expected a loopback address such as 127.0.0.1:7680; the demo has no token for other clients",
     )
 }

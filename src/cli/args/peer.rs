@@ -11,7 +11,7 @@ use crate::config::Reference;
 pub(super) const HELP: &str = "\
 Examples:
   georepl serve --region data/west
-  georepl serve --region data/east --listen 127.0.0.1:7650
+  georepl serve --region data/east --listen 127.0.0.1:7650 --allow-plaintext --allow 'west=*'
   georepl serve --region data/east --listen 0.0.0.0:7650 --allow 'west=orders,shop/eu/*' \\
       --ca file:ca.pem --cert file:east.pem --key file:east.key
 
@@ -42,10 +42,10 @@ pub(crate) struct ListenArgs {
     #[arg(long, value_name = "SECRET", requires = "ca")]
     key: Option<String>,
     /// Let a peer write the topics that match these patterns; * is a wildcard. Repeatable. Required
-    /// beyond loopback [default: every peer, every topic]
+    /// except with TLS on loopback [default: every peer, every topic]
     #[arg(long, value_name = "PEER=TOPIC,...", requires = "listen", value_parser = grant)]
     allow: Vec<(String, Vec<String>)>,
-    /// Listen beyond loopback without TLS. Anyone who can connect can then claim any peer's name
+    /// Listen without TLS. Anyone who can connect, also another local user, can then claim any peer's name
     #[arg(long, requires = "listen", conflicts_with = "ca")]
     allow_plaintext: bool,
 }

@@ -177,6 +177,7 @@ name. A SECRET is file:PATH or env:NAME.
                            oauth2-scope=A+B, and oauth2-ca=SECRET for an https issuer
   ca=SECRET                CA certificates (PEM) for verifying brokers [default: the system's]
   cert=SECRET, key=SECRET  client certificate and private key (PEM)
+  allow-plaintext=true     send the token beyond loopback without pulsar+ssl:// and https://
   admin=URL                admin API, for checking policies and creating topics
   admin-rate=N             maximum admin requests per second [default: as the brokers allow]
   order=strict             one entry in flight, so that none overtakes a rejected entry

@@ -34,15 +34,17 @@ pub(super) async fn run(command: RecoveryCommand, interrupt: Interrupt) -> Resul
             http_token,
             http_cert,
             http_key,
+            allow_plaintext,
             limits,
         } => {
             let request =
                 RecoveryRequest::Run { once, check, repair_placement, limits: limits.into() };
             if let Some(address) = http {
-                let (location, http) =
-                    (&on.at.region, (address, http_token, http_cert.zip(http_key)));
-                return Box::pin(monitored::run(location, options(&request), http, interrupt))
-                    .await;
+                let identity = http_cert.zip(http_key);
+                let http =
+                    monitored::Http { address, token: http_token, identity, allow_plaintext };
+                let run = monitored::run(&on.at.region, options(&request), http, interrupt);
+                return Box::pin(run).await;
             }
             if once {
                 return print(&on, request, interrupt, repaired).await;

@@ -33,11 +33,11 @@ pub(super) async fn run(command: LedgerCommand, interrupt: Interrupt) -> Result<
             consume::run_stored(&at.region, command, form, &output, interrupt).await
         }
         LedgerCommand::Write { at, input, text, quorums, digest, password, output } => {
-            let command = LedgerRequest::Write {
-                quorums,
-                digest: digest.into(),
-                password: password.fetch()?,
-            };
+            let password = password.fetch()?;
+            if let (Some(_), Location::Cluster(cluster)) = (&password, &at.region) {
+                cluster.check_password_transport()?;
+            }
+            let command = LedgerRequest::Write { quorums, digest: digest.into(), password };
             let command = Command::Ledger(command);
             publish::run_once(&at.region, command, Input::open(&input, text)?, &output, interrupt)
                 .await

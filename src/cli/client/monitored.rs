@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures::future::OptionFuture;
 use georepl::storage::autorecovery::{AutoRecovery, Options};
+use georepl::storage::net::is_loopback_ip;
 use georepl::storage::{ClientConfig, LedgerClient};
 use georepl::{Absent, Region};
 
@@ -16,10 +17,19 @@ use crate::http::{Role, Server, Settings, Tls, Tokens, install_recorder};
 
 const TOKEN_FLAG: &str = "--http-token";
 
+/// The flags of the HTTP server.
+pub(super) struct Http {
+    pub(super) address: SocketAddr,
+    pub(super) token: Option<Reference>,
+    /// The certificate, and the text of `--http-key`.
+    pub(super) identity: Option<(Reference, String)>,
+    pub(super) allow_plaintext: bool,
+}
+
 pub(super) async fn run(
     location: &Location,
     options: Options,
-    (address, token, identity): (SocketAddr, Option<Reference>, Option<(Reference, String)>),
+    Http { address, token, identity, allow_plaintext }: Http,
     mut interrupt: Interrupt,
 ) -> Result<Health, Failure> {
     // Not parsed by clap, whose error would repeat a key that was pasted by mistake.
@@ -27,6 +37,10 @@ pub(super) async fn run(
     let tls =
         identity.map(|(cert, key)| Tls::new(cert, key.parse().map_err(invalid)?)).transpose()?;
     let settings = Settings { tokens: tokens(address, token)?, tls, ..Settings::default() };
+    settings.check_plaintext(address, allow_plaintext).map_err(|why| {
+        let remedy = "pass --http-cert and --http-key, or --allow-plaintext on a trusted network";
+        Failure::new(Exit::Usage, format!("--http: {why}; {remedy}"))
+    })?;
     install_recorder();
     // The server starts first, so that it answers health checks while the storage connects.
     let mut server = Server::bind_as(Role::AutoRecovery, address, settings).await?;
@@ -55,7 +69,7 @@ pub(super) async fn run(
 }
 
 fn tokens(address: SocketAddr, token: Option<Reference>) -> Result<Tokens, Failure> {
-    let loopback = address.ip().is_loopback();
+    let loopback = is_loopback_ip(address.ip());
     let tokens = match token {
         Some(token) => Tokens::of_flag(TOKEN_FLAG, Some(&token.fetch("token")?), loopback),
         None if loopback => Tokens::of_flag(TOKEN_FLAG, None, loopback),

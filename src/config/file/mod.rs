@@ -69,6 +69,8 @@ pub(crate) struct HttpTable {
     pub(crate) advertise: Option<String>,
     pub(crate) cert: Option<Text<Reference>>,
     pub(crate) key: Option<Text<Reference>>,
+    #[serde(default)]
+    pub(crate) allow_plaintext: bool,
     pub(crate) token: Option<Text<Reference>>,
     pub(crate) message_token: Option<Text<Reference>>,
     pub(crate) monitor_token: Option<Text<Reference>>,

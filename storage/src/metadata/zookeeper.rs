@@ -56,6 +56,15 @@ pub enum ConnectError {
         /// The cause.
         reason: String,
     },
+    /// A password would cross a network in clear text. Nothing was sent.
+    #[error(
+        "a password would be sent without TLS to ZooKeeper at {server}, which is not a loopback address; \
+         use TLS (zk-ca), or set allow-plaintext=true on a trusted network"
+    )]
+    Plaintext {
+        /// `host:port`.
+        server: String,
+    },
     /// ZooKeeper denies this user read access.
     #[error(
         "permission denied for the metadata at {uri}; check the login and the ACL of the ledgers root"
@@ -106,6 +115,7 @@ impl ZooKeeperMetadata {
         config: ZooKeeperConfig,
         security: Security,
     ) -> Result<Self, ConnectError> {
+        security.check(&config)?;
         let uri = config.uri.clone();
         let session = Arc::new(Session::new(config, security));
         let found = layout_of(&session, uri.root()).await;

@@ -4,6 +4,7 @@ mod admission;
 mod connect;
 #[doc(hidden)]
 pub mod pem;
+mod plaintext;
 mod stream;
 mod tls;
 
@@ -11,6 +12,8 @@ mod tls;
 pub use self::admission::{Admission, Ticket};
 #[doc(hidden)]
 pub use self::connect::connect;
+#[doc(hidden)]
+pub use self::plaintext::{is_loopback, is_loopback_ip, permits_plaintext};
 pub use self::tls::{TlsClient, TlsError, TlsIdentity};
 
 // Public for the other crates, the tests and released programs, but not in the reference.

@@ -113,6 +113,23 @@ impl BookKeeperConnector {
         self
     }
 
+    /// Checks the settings without connecting.
+    ///
+    /// # Errors
+    /// [`ConnectError::Plaintext`] for a `digest` login that would cross a network in clear text.
+    pub fn validate(&self) -> Result<(), ConnectError> {
+        self.security.check(&self.config.metadata)
+    }
+
+    /// Checks that a ledger's password can be stored. BookKeeper's ledger metadata contains the password itself.
+    ///
+    /// # Errors
+    /// [`ConnectError::Plaintext`] if the metadata would cross a network in clear text.
+    #[doc(hidden)]
+    pub fn check_password_transport(&self) -> Result<(), ConnectError> {
+        self.security.check_transport(&self.config.metadata)
+    }
+
     /// Connects like [`Storage::bookkeeper`]. Cancel-safe.
     ///
     /// # Errors

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use georepl::cursor::{ManagedCursor, ManagedLedger, ManagedLedgerConfig, StartAt};
-use georepl::peer::{Destination, ListenerConfig, PeerConfig, PeerListener, PeerRemote};
+use georepl::peer::{Access, Destination, ListenerConfig, PeerConfig, PeerListener, PeerRemote};
 use georepl::replicator::conformance::{
     Failures, RemoteFixture, SourceFixture, check_remote, check_source,
 };
@@ -334,8 +334,9 @@ impl CopyReader for East {
 impl RemoteFixture for BehindPeer {
     async fn open(&self) -> Arc<dyn RemoteProducer> {
         let east = Arc::new(East(RemoteFixture::open(&self.0).await));
-        let listener = PeerListener::bind(east, ListenerConfig::new(([127, 0, 0, 1], 0).into()));
-        let listener = listener.await.expect("a port is free");
+        let mut config = ListenerConfig::new(([127, 0, 0, 1], 0).into());
+        (config.allow_plaintext, config.access) = (true, Some(Access::default().allow("*", ["*"])));
+        let listener = PeerListener::bind(east, config).await.expect("a port is free");
         let mut config = PeerConfig::new(format!("georepl://{}", listener.local_addr()));
         config.request_timeout = self.timeout();
         self.1.lock().push(listener);

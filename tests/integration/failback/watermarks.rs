@@ -156,6 +156,7 @@ async fn listener_reports_the_allowed_topics_of_many_pages_and_creates_none() {
     let (west, east) = (with_two_topics().await, region("east"));
     copy(&west, &east, Options::new()).await;
     let mut config = ListenerConfig::new("127.0.0.1:0".parse().unwrap());
+    config.allow_plaintext = true;
     config.access = Some(Access::default().allow("*", ["orders*"]));
     let listener = peer::listen(east.clone(), config).await.unwrap();
     let client =

@@ -13,6 +13,7 @@ use super::{Broker, TOPIC, eventually, numbers};
 
 fn config(pattern: &str) -> ListenerConfig {
     let mut config = ListenerConfig::new(([127, 0, 0, 1], 0).into());
+    config.allow_plaintext = true;
     config.access = Some(Access::default().allow("west", [pattern]));
     config
 }

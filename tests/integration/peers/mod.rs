@@ -75,6 +75,7 @@ fn region(name: &str) -> Arc<Region> {
 
 fn loopback() -> ListenerConfig {
     let mut config = ListenerConfig::new(([127, 0, 0, 1], 0).into());
+    (config.allow_plaintext, config.access) = (true, Some(Access::default().allow("*", ["*"])));
     config.limits.handshake_timeout = TIMEOUT;
     config
 }

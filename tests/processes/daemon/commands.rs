@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader};
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
-use georepl_tests::daemon::{TOKEN, topic_path, until};
+use georepl_tests::daemon::{LISTENER, TOKEN, topic_path, until};
 use serde_json::{Value, json};
 
 use super::{config, to_east};
@@ -34,7 +34,8 @@ fn remote_is_checked_and_verified_by_its_name() {
     let site = Site::new();
     let east = site.daemon(
         "east",
-        "[listener]\nlisten = '127.0.0.1:0'\nallow.west = 'orders'\nhandshake_timeout = '1h'\n",
+        "[listener]\nlisten = '127.0.0.1:0'\nallow_plaintext = true\n\
+         allow.west = 'orders'\nhandshake_timeout = '1h'\n",
     );
     let _idle = Vec::from_iter((0..260).map(|_| TcpStream::connect(east.listener()).unwrap()));
     let west = site.daemon("west", &to_east(east.listener(), "orders"));
@@ -150,7 +151,7 @@ fn daemon_starts_on_a_new_volume_and_reload_agrees_with_check() {
 #[test]
 fn commands_take_the_rules_topics_and_the_only_remote_in_spite_of_a_mistake_elsewhere() {
     let site = Site::new();
-    let east = site.daemon("east", "[listener]\nlisten = '127.0.0.1:0'\n");
+    let east = site.daemon("east", LISTENER);
     // Each rule has its own exceptions, and the last one has no topic yet.
     let rules = to_east(east.listener(), "o*")
         + "except = 'o*-eu'\n[[rule]]\nmatch = ['orders-*', 'later-*']\nto = 'east'\n";

@@ -66,7 +66,8 @@ fn dashboard_and_alerts_use_exported_metrics_and_labels_are_escaped() {
 #[test]
 fn metrics_and_log_follow_a_replication_that_is_refused_and_recovers() {
     let site = Site::new();
-    let allow = |topic| format!("[listener]\nlisten = '127.0.0.1:0'\nallow.west = ['{topic}']\n");
+    let listener = "[listener]\nlisten = '127.0.0.1:0'\nallow_plaintext = true\n";
+    let allow = |topic| format!("{listener}allow.west = ['{topic}']\n");
     let east = site.daemon("east", &allow("other"));
     let west = site
         .daemon("west", &format!("limits.metric_topics = 0\n{}", to_east(east.listener(), "*")));

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use georepl_tests::daemon::{Daemon, TOKEN, topic_path, until};
+use georepl_tests::daemon::{Daemon, LISTENER, TOKEN, topic_path, until};
 use georepl_tests::http::Client;
 use georepl_tests::link::Link;
 use serde_json::{Value, json};
@@ -119,8 +119,11 @@ fn reload_applies_a_valid_file_and_ignores_an_invalid_one() {
 #[test]
 fn reload_replaces_tokens_and_the_listeners_access_list() {
     let site = Site::new();
-    let allow =
-        |topics| format!("[listener]\nlisten = '127.0.0.1:0'\nallow = {{ west = {topics} }}\n");
+    let allow = |topics| {
+        format!(
+            "[listener]\nlisten = '127.0.0.1:0'\nallow_plaintext = true\nallow = {{ west = {topics} }}\n"
+        )
+    };
     let east = site.daemon("east", &allow("'payments'"));
     let west = site.daemon("west", &to_east(east.listener(), "*"));
     west.publish("orders", &lines(0..3));
@@ -217,8 +220,7 @@ fn rule_forwards_the_messages_of_other_clusters() {
     let site = Site::new();
     let east = site.east();
     let rules = to_east(east.listener(), "*");
-    let north =
-        site.daemon("north", &format!("{rules}forward = true\n[listener]\nlisten = '127.0.0.1:0'"));
+    let north = site.daemon("north", &format!("{rules}forward = true\n{LISTENER}"));
     let west = site.daemon("west", &to_east(north.listener(), "*").replace("east", "north"));
     west.publish("orders", &lines(0..5));
     assert_eq!(east.read("orders", 5), lines(0..5));

@@ -13,7 +13,7 @@ mod restores;
 mod retention;
 mod tls;
 
-use georepl_tests::daemon::{Daemon, HTTP};
+use georepl_tests::daemon::{Daemon, HTTP, LISTENER};
 
 use crate::{BINARY, Site};
 
@@ -25,7 +25,7 @@ impl Site {
 
     /// A daemon that accepts any peer.
     fn east(&self) -> Daemon {
-        self.daemon("east", "[listener]\nlisten = '127.0.0.1:0'\n")
+        self.daemon("east", LISTENER)
     }
 
     /// The region of [`daemon`](Self::daemon).

@@ -34,9 +34,12 @@ struct Trouble {
 impl Trouble {
     fn new() -> Self {
         let site = Site::new();
-        let listener = "[listener]\nlisten = '127.0.0.1:0'\n";
+        let listener = "[listener]\nlisten = '127.0.0.1:0'\nallow_plaintext = true\n";
         let peers = [
-            site.daemon("refused", &format!("{listener}max_frame_size = '64KiB'\n")),
+            site.daemon(
+                "refused",
+                &format!("{listener}allow.west = '*'\nmax_frame_size = '64KiB'\n"),
+            ),
             site.daemon("remote-not-writable", &format!("{listener}allow.west = 'other'\n")),
         ];
         let trouble = Self { peers, west: site.region_of("west"), site };

@@ -4,7 +4,7 @@ use std::fs;
 use std::time::UNIX_EPOCH;
 
 use georepl_tests::certificates::Authority;
-use georepl_tests::daemon::{Daemon, HTTP, topic_path, until};
+use georepl_tests::daemon::{Daemon, HTTP, LISTENER, topic_path, until};
 use georepl_tests::outputs::{assert_alerts, metric};
 use serde_json::Value;
 
@@ -254,10 +254,9 @@ fn idle_replication_notices_that_its_directory_was_deleted() {
 #[test]
 fn replication_that_never_becomes_idle_notices_that_its_remote_topic_was_deleted() {
     let site = Site::new();
-    let listener = "[listener]\nlisten = '127.0.0.1:0'\n";
-    let east = site.daemon("east", listener);
+    let east = site.east();
     let rules = to_east(east.listener(), "*");
-    let west = site.daemon("west", &format!("{listener}{rules}idle_timeout = '1s'\n"));
+    let west = site.daemon("west", &format!("{LISTENER}{rules}idle_timeout = '1s'\n"));
     let north = site.daemon("north", &to_east(west.listener(), "*").replace("east", "west"));
     west.publish("orders", &lines(0..3));
     east.read("orders", 3);

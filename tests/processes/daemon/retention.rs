@@ -3,13 +3,12 @@
 use std::io::Read;
 use std::process::Stdio;
 
-use georepl_tests::daemon::{Daemon, topic_path, until};
+use georepl_tests::daemon::{Daemon, LISTENER, topic_path, until};
 use serde_json::{Value, json};
 
 use super::{config, to_east};
 use crate::{Site, assert_ok, georepl, lines, on, publish, refusal, report, run, stderr};
 
-const LISTENER: &str = "[listener]\nlisten = '127.0.0.1:0'\n";
 const SHORT: &str =
     "[retention]\ntime = '1s'\n[[retention.rule]]\nmatch = '*/default/audit'\ntime = 'unlimited'\n";
 

@@ -127,6 +127,8 @@ pub(crate) async fn run(
     let parent_is_done = || io::copy(&mut io::stdin(), &mut io::sink());
     let mut config = ListenerConfig::new(any_port);
     config.tls = certificates.map(tls);
+    config.allow_plaintext = config.tls.is_none();
+    config.access = Some(peer::Access::default().allow("*", ["*"]));
     if matches!(task, Task::RawStore | Task::RawTail) {
         let listener = TcpListener::bind(any_port)?;
         println!("{}", listener.local_addr()?);

@@ -93,6 +93,10 @@ a file by its absolute path, or a variable of extraEnv or extraEnvFrom.
   "monitor_token" "file:/etc/georepl/http-token" -}}
 {{- if ($values.http.certificateSecret).name -}}
   {{- $_ := merge $http (dict "cert" "file:/etc/georepl/http-cert" "key" "file:/etc/georepl/http-key") -}}
+{{- else if $values.http.allowPlaintext -}}
+  {{- $_ := set $http "allow_plaintext" true -}}
+{{- else -}}
+  {{- fail "the monitoring token would cross the network without TLS; name a Secret in http.certificateSecret.name, or set http.allowPlaintext=true on a trusted network" -}}
 {{- end -}}
 {{- $_ := set $config "http" $http -}}
 

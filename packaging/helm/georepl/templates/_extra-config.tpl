@@ -49,7 +49,7 @@ Adds the keys of the table `from` to the table `to`. `path` is the place of `fro
   "owned" (dict "memory" "memoryBudget")) -}}
 {{- include "georepl.addKeys" (dict "path" "http." "to" $config.http "from" $extra.http
   "owned" (dict "listen" "http.host or http.port" "monitor_token" "http.tokenSecret"
-    "cert" "http.certificateSecret" "key" "http.certificateSecret")) -}}
+    "cert" "http.certificateSecret" "key" "http.certificateSecret" "allow_plaintext" "http.allowPlaintext")) -}}
 {{- range $key, $value := pick $config.http "token" "message_token" -}}
   {{- if not (include "georepl.isSecretReference" (dict "root" $.root "text" (toString $value))) -}}
     {{- fail (printf "extraConfig.http.%s would be stored in a ConfigMap; write file:/PATH for a file of extraVolumeMounts, or env:NAME for a variable of extraEnv" $key) -}}

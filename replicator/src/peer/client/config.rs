@@ -1,6 +1,5 @@
 //! The settings of a client.
 
-use std::net::IpAddr;
 use std::num::NonZeroU16;
 use std::sync::Arc;
 use std::time::Duration;
@@ -76,7 +75,8 @@ impl PeerConfig {
             }
             _ => {}
         }
-        if let Some(host) = hosts.iter().find(|host| self.needs_loopback() && !is_loopback(host)) {
+        if let Some(host) = hosts.iter().find(|host| !host.may_carry_secrets(self.allow_plaintext))
+        {
             return invalid(&format!(
                 "{host} is not a loopback address; use georepl+tls://, or set allow-plaintext=true \
                  on a trusted network"
@@ -90,12 +90,4 @@ impl PeerConfig {
         }
         Ok(hosts)
     }
-
-    fn needs_loopback(&self) -> bool {
-        self.tls.is_none() && !self.allow_plaintext
-    }
-}
-
-fn is_loopback(Address { host, .. }: &Address) -> bool {
-    host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.to_canonical().is_loopback())
 }

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use georepl_storage::net::is_loopback_ip;
 use parking_lot::Mutex;
 
 use crate::peer::access::Access;
@@ -18,9 +19,9 @@ pub struct ListenerConfig {
     pub address: SocketAddr,
     /// Enables mutual TLS. Without it, the listener believes the name that a client gives.
     pub tls: Option<PeerTls>,
-    /// Allows listening without TLS on an address other than loopback.
+    /// Allows listening without TLS. Loopback needs this too, because every local user can connect there.
     pub allow_plaintext: bool,
-    /// The allow list. `None` lets every peer write every topic, and is valid only on loopback.
+    /// The allow list. `None` lets every peer write every topic, and is valid only with TLS on loopback.
     pub access: Option<Access>,
     /// The resource limits.
     pub limits: ListenerLimits,
@@ -56,7 +57,8 @@ impl Default for ListenerLimits {
 }
 
 impl ListenerConfig {
-    /// No TLS, no allow list and the default limits.
+    /// The default limits. The settings are valid once they have [`access`](Self::access), and either
+    /// [`tls`](Self::tls) or [`allow_plaintext`](Self::allow_plaintext).
     pub fn new(address: SocketAddr) -> Self {
         let limits = ListenerLimits::default();
         Self { address, tls: None, allow_plaintext: false, access: None, limits }
@@ -72,18 +74,18 @@ impl ListenerConfig {
 
     fn check(&self) -> Result<(), String> {
         let Self { address, limits, .. } = self;
-        if !address.ip().to_canonical().is_loopback() {
-            if self.tls.is_none() && !self.allow_plaintext {
-                return Err(format!(
-                    "{address} is not a loopback address; configure TLS, or set allow-plaintext on \
-                     a trusted network"
-                ));
-            }
-            if self.access.is_none() {
-                return Err(format!(
-                    "{address} is not a loopback address, so it needs an allow list of peers and topics"
-                ));
-            }
+        if self.tls.is_none() && !self.allow_plaintext {
+            return Err(format!(
+                "without TLS, any client that reaches {address} can claim any peer's name, also another \
+                 user of this machine; set ca, cert and key, or if all such clients are trusted, \
+                 allow_plaintext = true (--allow-plaintext) and an allow list"
+            ));
+        }
+        if self.access.is_none() && !(self.tls.is_some() && is_loopback_ip(address.ip())) {
+            return Err(format!(
+                "{address} needs an allow list, because it has no TLS or is beyond loopback; name \
+                 each peer's topics, as in allow.west = \"orders\" (--allow west=orders)"
+            ));
         }
         for (name, count) in [("connections", limits.connections), ("topics", limits.topics)] {
             if !(1..=1_000_000).contains(&count) {

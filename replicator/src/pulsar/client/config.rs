@@ -41,6 +41,9 @@ pub struct PulsarConfig {
     pub token: Option<Secret>,
     /// For `pulsar+ssl` and `https`. Default: the system's CA certificates.
     pub tls: Option<Tls>,
+    /// Allows a token and OAuth2 credentials to reach a host other than loopback without TLS. That
+    /// includes the hosts that a lookup, a redirect or an issuer names. Default: false.
+    pub allow_plaintext: bool,
     /// Whether a refused entry may be stored after later ones.
     pub order: Order,
     /// The source's schemas. Without them, a message that has a schema is not sent.
@@ -75,6 +78,7 @@ impl PulsarConfig {
             cluster: None,
             token: None,
             tls: None,
+            allow_plaintext: false,
             order: Order::default(),
             schemas: None,
             request_timeout: Duration::from_secs(30),
@@ -88,17 +92,13 @@ impl PulsarConfig {
     /// # Errors
     /// [`PulsarError::Config`] for the first invalid setting.
     pub fn validate(&self) -> Result<(), PulsarError> {
-        let mut servers = BROKER.read(&self.service_url)?;
-        if let Some(url) = &self.admin_url {
-            servers.extend(admin_hosts(url)?.0);
-        }
+        let servers = self.servers()?;
         if self.tls.is_some() && !servers.iter().any(|server| server.tls) {
             let words = "TLS certificates are configured, but no URL uses TLS; use pulsar+ssl://";
             return Err(PulsarError::Config(words.into()));
         }
-        if self.token.is_some() && servers[0].tls && servers.iter().any(|server| !server.tls) {
-            let words = "the token would be sent to the admin API without TLS; use https://";
-            return Err(PulsarError::Config(words.into()));
+        if self.token.is_some() {
+            self.check_token_transport()?;
         }
         let spans = [
             ("request_timeout", self.request_timeout),
@@ -111,6 +111,32 @@ impl PulsarConfig {
             }
             None => Ok(()),
         }
+    }
+
+    /// The configured brokers and admin hosts.
+    fn servers(&self) -> Result<Vec<Address>, PulsarError> {
+        let mut servers = BROKER.read(&self.service_url)?;
+        if let Some(url) = &self.admin_url {
+            servers.extend(admin_hosts(url)?.0);
+        }
+        Ok(servers)
+    }
+
+    /// Fails if a configured server would get the token in clear text.
+    pub(super) fn check_token_transport(&self) -> Result<(), PulsarError> {
+        let check = |server| self.check_transport("the token", server);
+        self.servers()?.iter().try_for_each(check).map_err(PulsarError::Config)
+    }
+
+    /// Fails if `secret` would cross a network in clear text on its way to `server`.
+    pub(super) fn check_transport(&self, secret: &str, server: &Address) -> Result<(), String> {
+        if server.may_carry_secrets(self.allow_plaintext) {
+            return Ok(());
+        }
+        Err(format!(
+            "{secret} would be sent without TLS to {server}, which is not a loopback address; use \
+             pulsar+ssl:// and https://, or set allow-plaintext=true on a trusted network"
+        ))
     }
 
     /// What a server answers within the time of a request.

@@ -11,7 +11,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::address::{Address, BROKER};
+use super::address::Address;
 use super::config::{PulsarConfig, Tls, dial, read, read_tls};
 use super::error::PulsarError;
 use super::http;
@@ -71,14 +71,8 @@ impl Tokens {
         let discovery = format!("{issuer}/.well-known/openid-configuration");
         let discovery = http::split_url(discovery.as_bytes())
             .ok_or_else(|| invalid("invalid OAuth2 issuer; use https://host/path"))?;
-        let is_plain = |url: &String| url.starts_with("http:");
-        if BROKER.read(&config.service_url)?[0].tls
-            && (!discovery.0.tls || config.admin_url.as_ref().is_some_and(is_plain))
-        {
-            return Err(invalid(
-                "OAuth2 secrets would be sent without TLS; use https:// for the issuer and the admin API",
-            ));
-        }
+        config.check_transport(CREDENTIALS, &discovery.0).map_err(PulsarError::Config)?;
+        config.check_token_transport()?;
         let cluster_authorities = || config.tls.as_ref().map(|tls| tls.authorities.clone());
         let authorities = oauth2.authorities.clone().or_else(cluster_authorities);
         let tls = authorities.map(|authorities| Tls { authorities, identity: None });
@@ -176,7 +170,14 @@ impl Tokens {
         let (issuer, target) = &self.discovery;
         let (status, body) = self.call(issuer, Request::get(target), String::new()).await?;
         match body["token_endpoint"].as_str().and_then(|url| http::split_url(url.as_bytes())) {
-            Some(endpoint) if endpoint.0.tls || !issuer.tls => Ok(endpoint),
+            Some(endpoint) if endpoint.0.tls || !issuer.tls => {
+                self.config.check_transport(CREDENTIALS, &endpoint.0).map_err(|why| {
+                    PulsarError::Unfit(format!(
+                        "the OAuth2 issuer at {issuer} names a token endpoint on another host: {why}"
+                    ))
+                })?;
+                Ok(endpoint)
+            }
             Some(_) => Err(PulsarError::Unfit(format!(
                 "the OAuth2 issuer at {issuer} names a token endpoint without TLS; correct the issuer's configuration"
             ))),
@@ -216,6 +217,7 @@ impl Tokens {
 }
 
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
+const CREDENTIALS: &str = "the OAuth2 credentials";
 const FORM: &str = "application/x-www-form-urlencoded";
 /// The least time between two requests that failures cause.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(1);

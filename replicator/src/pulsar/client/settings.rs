@@ -67,7 +67,14 @@ impl Settings {
     }
 
     /// A stream to a broker or to the admin API. Its TLS handshake has no timeout.
+    ///
+    /// Every stream that carries the token starts here, also one to a host that a lookup or a redirect has named.
     pub(crate) async fn dial(&self, address: &Address) -> Result<Box<dyn Stream>, PulsarError> {
+        if self.has_token() {
+            self.check_transport("the token", address).map_err(|why| {
+                PulsarError::Unfit(format!("the cluster refers georepl to another host: {why}"))
+            })?;
+        }
         let client = async {
             self.tls_client.update(&self.service_url, read_tls(self.tls.as_ref(), false).await)
         };

@@ -7,8 +7,9 @@ use tokio::net::lookup_host;
 use tokio::time::timeout;
 use zookeeper_client as zk;
 
-use super::session::DigestAuth;
-use crate::net::{TlsError, TlsIdentity};
+use super::ConnectError;
+use super::session::{DigestAuth, ZooKeeperConfig};
+use crate::net::{TlsError, TlsIdentity, permits_plaintext};
 
 /// A slow name server must not delay the servers whose names are known.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -42,6 +43,34 @@ impl Security {
         !self.digests.is_empty() || self.sasl.is_some()
     }
 
+    /// Fails if a `digest` login would send its password across a network in clear text.
+    pub(crate) fn check(&self, config: &ZooKeeperConfig) -> Result<(), ConnectError> {
+        if self.digests.is_empty() && config.digest_auth.is_none() {
+            return Ok(());
+        }
+        self.check_transport(config)
+    }
+
+    /// Fails if a password that is written to ZooKeeper would cross a network in clear text.
+    pub(crate) fn check_transport(&self, config: &ZooKeeperConfig) -> Result<(), ConnectError> {
+        let is_exposed = |server: &&String| {
+            let host = server.rsplit_once(':').map_or(server.as_str(), |(host, _)| host);
+            !self.has_tls() && !permits_plaintext(host, config.allow_plaintext)
+        };
+        match config.uri.servers().iter().find(is_exposed) {
+            Some(server) => Err(ConnectError::Plaintext { server: server.clone() }),
+            None => Ok(()),
+        }
+    }
+
+    const fn has_tls(&self) -> bool {
+        #[cfg(feature = "zookeeper-tls")]
+        if self.tls.is_some() {
+            return true;
+        }
+        false
+    }
+
     pub(super) async fn connect(
         &self,
         mut connector: zk::Connector,
@@ -62,8 +91,7 @@ impl Security {
 
     /// The client library retries a failed handshake, so the caller sees only a timeout.
     pub(super) const fn timeout_hint(&self) -> &'static str {
-        #[cfg(feature = "zookeeper-tls")]
-        if self.tls.is_some() {
+        if self.has_tls() {
             return "; if it is running, check that this is its TLS port and that each side \
                     trusts the other's certificate";
         }

@@ -26,6 +26,9 @@ pub struct ZooKeeperConfig {
     /// A login in the `digest` scheme. With it, only this user has access to new region, topic and
     /// cursor records. Znodes below the ledgers root always take their parent's ACL.
     pub digest_auth: Option<DigestAuth>,
+    /// Allows a `digest` login to a server other than loopback without TLS. That scheme sends the
+    /// password itself, which SASL does not.
+    pub allow_plaintext: bool,
 }
 
 impl ZooKeeperConfig {
@@ -37,6 +40,7 @@ impl ZooKeeperConfig {
             session_timeout: Duration::from_secs(10),
             operation_timeout: Duration::from_secs(8),
             digest_auth: None,
+            allow_plaintext: false,
         }
     }
 }

@@ -141,7 +141,9 @@ fn directory_gets_each_message_once_across_runs() {
 fn georepl_peer_gets_each_message_once_across_runs() {
     let route = Route::new(&SHARED);
     let topic = route.topic("t");
-    let mut server = route.shell.spawn("serve --region backup --listen 127.0.0.1:0");
+    let mut server = route
+        .shell
+        .spawn("serve --region backup --listen 127.0.0.1:0 --allow-plaintext --allow west=*");
     let said = server.says("listening for peers on ");
     let address = said.rsplit(' ').next().unwrap();
     let between = format!("--from {} --to georepl://{address}#backup {topic}", route.west);

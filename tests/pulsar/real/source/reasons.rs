@@ -1,6 +1,6 @@
 //! Each reason of a Pulsar source's replication, on every output. Its topic and its remote have its name.
 
-use georepl_tests::daemon::{Daemon, HTTP, until};
+use georepl_tests::daemon::{Daemon, HTTP, LISTENER, until};
 use georepl_tests::link::Link;
 use georepl_tests::outputs::{assert_agree, assert_alerts, metric};
 
@@ -137,7 +137,7 @@ fn topic_that_the_brokers_cannot_load_is_stuck_and_a_restored_remote_is_noticed(
         |name, config: &str| Daemon::start(env!("CARGO_BIN_EXE_georepl"), &path(name), config);
     let link = Link::open();
     let receive = || {
-        let east = start("receiver", "region = '../east'\n[listener]\nlisten = '127.0.0.1:0'\n");
+        let east = start("receiver", &format!("region = '../east'\n{LISTENER}"));
         link.lead_to(Some(east.listener()));
         east
     };

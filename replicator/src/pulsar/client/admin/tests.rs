@@ -226,3 +226,31 @@ async fn cursor_without_a_position_is_read_again_also_within_one_reading() {
     let stats = Admin::of(&config).using(&reading).internal_stats(TOPIC).await.unwrap();
     assert_eq!(stats.cursors.values().next().unwrap().acked.mark_delete.entries, 2);
 }
+
+#[tokio::test]
+async fn token_follows_a_redirect_beyond_loopback_only_if_plaintext_is_allowed() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    // The same listener, by an address that is not a loopback address.
+    let other = format!("0.0.0.0:{}", address.port());
+    let redirect = format!("307 -\r\nlocation: http://{other}/owner");
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let (mut stream, mut head) = (BufReader::new(stream), String::new());
+            while stream.read_line(&mut head).await.unwrap() > 2 {}
+            let status = if head.starts_with("GET /owner") { "200 -" } else { &redirect };
+            let response = format!("HTTP/1.1 {status}\r\nconnection: close\r\n\r\n7");
+            stream.write_all(response.as_bytes()).await.unwrap();
+        }
+    });
+    let read = async |token: Option<&str>, allow_plaintext| {
+        let token = token.map(|token| crate::pulsar::Secret::Text(token.into()));
+        let config = PulsarConfig { token, allow_plaintext, ..(*settings(address)).clone() };
+        let settings = Settings::new(config, &<_>::default()).unwrap();
+        Admin::of(&settings).get("namespaces/shop/eu/messageTTL").await
+    };
+    let refusal = format!("{:?}", read(Some("s3cret"), false).await.unwrap_err());
+    assert!(refusal.contains(&format!("without TLS to {other}")), "{refusal}");
+    assert_eq!(read(Some("s3cret"), true).await, Ok(json!(7)));
+    assert_eq!(read(None, false).await, Ok(json!(7)));
+}
