@@ -97,12 +97,14 @@ impl Tokens {
         self.configured.iter().copied().filter(|scope| self.digests.iter().all(|it| it.0 != *scope))
     }
 
-    /// `loopback` says whether the listener is bound to a loopback address.
-    pub(super) fn check(&self, needed: Scope, headers: &HeaderMap, loopback: bool) -> Result<()> {
+    /// Whether the request needs no token if it comes over loopback from this process's user.
+    pub(super) fn is_open_to_own_user(&self, needed: Scope, headers: &HeaderMap) -> bool {
+        needed == Scope::Monitor && !self.configured.contains(&needed) && is_direct(headers)
+    }
+
+    /// Fails unless the request has a token that grants this scope.
+    pub(super) fn check(&self, needed: Scope, headers: &HeaderMap) -> Result<()> {
         let has = |scope| self.configured.contains(&scope);
-        if needed == Scope::Monitor && loopback && is_direct(headers) && !has(Scope::Monitor) {
-            return Ok(());
-        }
         let unauthorized = |why| ApiError::new(StatusCode::UNAUTHORIZED, "unauthorized", why);
         let keys = match (self.flag, needed) {
             (Some(flag), _) => flag.to_owned(),

@@ -4,6 +4,7 @@
 
 mod admin;
 mod auth;
+mod client_user;
 mod error;
 mod history;
 mod host;

@@ -12,6 +12,7 @@ use axum::routing::{delete, get, post, put};
 use georepl::storage::net::Ticket;
 
 use super::auth::{Scope, check_same_origin};
+use super::client_user::ClientUser;
 use super::error::{ApiError, Result};
 use super::state::{App, Role, State};
 use super::{admin, messages, monitoring, overview};
@@ -100,7 +101,17 @@ async fn guard(
     if request.uri().path() != "/" {
         check_same_origin(request.headers())?;
     }
-    if let Err(refusal) = state.settings().tokens.check(scope, request.headers(), state.loopback) {
+    let (settings, user) = (state.settings(), request.extensions().get::<Arc<ClientUser>>());
+    let mut access = settings.tokens.check(scope, request.headers());
+    if access.is_err()
+        && state.loopback
+        && settings.tokens.is_open_to_own_user(scope, request.headers())
+        && let Some(user) = user
+        && user.is_trusted().await
+    {
+        access = Ok(());
+    }
+    if let Err(refusal) = access {
         let challenge = if scope == Scope::Monitor { r#"Basic realm="georepl""# } else { "Bearer" };
         return Ok(([(WWW_AUTHENTICATE, challenge)], refusal).into_response());
     }

@@ -19,6 +19,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use super::client_user::ClientUser;
 use super::host::Host;
 use super::monitor::Monitor;
 use super::routes;
@@ -143,6 +144,7 @@ async fn serve(
 ) {
     // Only latency depends on it.
     let _ = stream.set_nodelay(true);
+    let user = Arc::new(ClientUser::of(&stream));
     let stream: Box<dyn Stream> = match state.settings().tls.clone() {
         None => Box::new(stream),
         Some(tls) => tokio::select! {
@@ -158,6 +160,7 @@ async fn serve(
         requested.notify_one();
         ticket.set_busy();
         request.extensions_mut().insert(ticket.clone());
+        request.extensions_mut().insert(user.clone());
         router.call(request).inspect(|_| ticket.set_idle())
     });
     let mut builder = http1::Builder::new();

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use axum::http::HeaderMap;
 use georepl_tests::daemon::until;
 
 use super::*;
@@ -81,12 +80,15 @@ fn monitoring_is_open_only_to_direct_loopback_clients() {
         assert_eq!(admin.with("host", host).send("GET /v1/status").status, 200);
     }
     assert_eq!(status("x-forwarded-for", "10.0.0.1"), 401);
+}
 
-    // On a listener beyond loopback, a client can claim any host.
-    let headers = HeaderMap::from_iter([(axum::http::header::HOST, "localhost".parse().unwrap())]);
-    let tokens = settings(&[Scope::Admin]).tokens;
-    let check = |loopback| tokens.check(Scope::Monitor, &headers, loopback).is_ok();
-    assert_eq!([true, false].map(check), [true, false]);
+#[tokio::test(flavor = "multi_thread")]
+async fn monitoring_beyond_loopback_needs_a_token_whatever_host_the_client_claims() {
+    let address = "0.0.0.0:0".parse().unwrap();
+    let bind = Server::bind_as(Role::AutoRecovery, address, settings(&[Scope::Admin]));
+    let server = bind.await.unwrap();
+    let client = Client::new(([127, 0, 0, 1], server.address().port()).into());
+    client.with("host", "localhost").send("GET /metrics").error(401, "unauthorized");
 }
 
 #[test]

@@ -89,7 +89,8 @@ fn commented_token_is_revoked_and_its_scope_stays_closed() {
         tokens.add(Scope::Monitor, &serde_json::from_value(file.into()).unwrap(), true).unwrap();
         headers.insert("host", "localhost".parse().unwrap());
         headers.insert("authorization", format!("Bearer {token}").parse().unwrap());
-        tokens.check(Scope::Monitor, &headers, true).is_ok()
+        tokens.check(Scope::Monitor, &headers).is_ok()
+            || tokens.is_open_to_own_user(Scope::Monitor, &headers)
     };
     for line in ["#old", "# old", " ;old", "//old", "\u{feff}#old"] {
         for file in [line.to_owned(), format!("{line}\r\nnew # since May")] {

@@ -1,5 +1,6 @@
 //! `georepl run`.
 
+mod clients;
 mod commands;
 mod deploy;
 mod lifecycle;
