@@ -5,7 +5,7 @@ use georepl_storage::{
 };
 use zookeeper_client::{Acl, AuthId, Permission};
 
-use super::roots::{root, shared};
+use super::roots::{connected, root, shared};
 
 #[tokio::test]
 async fn znodes_below_the_ledgers_root_take_their_parents_acl() {
@@ -39,5 +39,17 @@ async fn znodes_below_the_ledgers_root_take_their_parents_acl() {
             let children = admin.list_children(&path).await.unwrap().into_iter();
             paths.extend(children.filter(|it| it != "LAYOUT").map(|it| format!("{path}/{it}")));
         }
+    }
+}
+
+#[tokio::test]
+async fn znodes_of_a_region_without_a_login_are_no_more_open_than_the_ledgers_root() {
+    let (admin, uri) = (shared().client().await, root(shared(), "acl-ip", "Hierarchical").await);
+    let acl = [Acl::new(Permission::ALL, AuthId::new("ip", "127.0.0.1"))];
+    admin.set_acl(uri.root(), &acl, None).await.unwrap();
+    let store = connected(&uri).await;
+    store.put("managed-ledgers/orders", "metadata".into(), Expected::Absent).await.unwrap();
+    for path in ["/acl-ip/managed-ledgers", "/acl-ip/managed-ledgers/orders"] {
+        assert_eq!(admin.get_acl(path).await.unwrap().0, acl, "{path}");
     }
 }

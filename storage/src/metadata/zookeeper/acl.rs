@@ -2,7 +2,8 @@
 //!
 //! Bookies, AutoRecovery and other clients share everything below the ledgers root, so a znode
 //! there takes its parent's ACL. Every other znode belongs to the region. With a login, only its
-//! creator has access to it.
+//! creator has access to it. Without one, it takes the ACL of the ledgers root, so it is never more
+//! open than the cluster.
 
 use zookeeper_client as zk;
 
@@ -41,16 +42,25 @@ impl Session {
         value: &[u8],
         mode: zk::CreateMode,
     ) -> Result<(zk::Stat, zk::CreateSequence), zk::Error> {
-        let below_root = path.strip_prefix(self.config().uri.root());
-        let acl = if below_root.is_some_and(|rest| rest.starts_with('/')) {
-            let (acl, _) = client.get_acl(parent(path)).await?;
-            acl.into_iter().filter_map(|entry| inherit(entry, &self.security.digests)).collect()
+        let root = self.config().uri.root();
+        let acl = if path.strip_prefix(root).is_some_and(|rest| rest.starts_with('/')) {
+            self.acl_like(client, parent(path)).await?
         } else if self.security.has_login() {
             zk::Acls::creator_all().to_vec()
         } else {
-            zk::Acls::anyone_all().to_vec()
+            match self.acl_like(client, root).await {
+                // The caller would take this for a missing ancestor of `path`.
+                Err(zk::Error::NoNode) => return Err(zk::Error::InvalidAcl),
+                acl => acl?,
+            }
         };
         client.create(path, value, &mode.with_acls(zk::Acls::new(&acl))).await
+    }
+
+    /// The ACL for a znode that is protected like the one at `path`.
+    async fn acl_like(&self, client: &zk::Client, path: &str) -> Result<Vec<zk::Acl>, zk::Error> {
+        let (acl, _) = client.get_acl(path).await?;
+        Ok(acl.into_iter().filter_map(|entry| inherit(entry, &self.security.digests)).collect())
     }
 }
 
