@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use georepl_storage::net::{TlsClient, TlsError, TlsIdentity, pem};
+use georepl_storage::net::{TlsClient, TlsError, TlsIdentity, pem, provider};
 use tokio_rustls::TlsAcceptor;
-use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
@@ -59,8 +58,7 @@ impl PeerTls {
     /// Blocks on the file system.
     pub(super) fn server(&self) -> Result<ServerTls, PeerError> {
         let [ca, cert, key] = self.read()?;
-        #[expect(deprecated, reason = "the listener uses the provider of `TlsClient`")]
-        let provider = Arc::new(ring::default_provider());
+        let provider = provider();
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(certificates("CA bundle", &ca)?);
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone());

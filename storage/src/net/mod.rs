@@ -20,4 +20,4 @@ pub use self::tls::{TlsClient, TlsError, TlsIdentity};
 #[doc(hidden)]
 pub use self::stream::Stream;
 #[doc(hidden)]
-pub use self::tls::TlsServer;
+pub use self::tls::{TlsServer, provider};

@@ -221,13 +221,13 @@ impl fmt::Debug for TlsServer {
     }
 }
 
-/// Named here, so that nothing depends on what else the process has installed.
+/// The process's default rustls provider if it has installed one, and otherwise *ring*.
 #[expect(
     deprecated,
     reason = "only aws-lc has a post-quantum key exchange, and is slow to compile"
 )]
-fn provider() -> Arc<CryptoProvider> {
-    Arc::new(ring::default_provider())
+pub fn provider() -> Arc<CryptoProvider> {
+    CryptoProvider::get_default().map_or_else(|| Arc::new(ring::default_provider()), Arc::clone)
 }
 
 fn system_roots() -> Result<RootCertStore, TlsError> {
@@ -271,4 +271,16 @@ fn server_name(name: &str) -> Result<ServerName<'static>, TlsError> {
 
 fn unusable(error: impl ToString) -> TlsError {
     TlsError::Unusable(error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn provider_of_the_process_is_used() {
+        // Another test may have installed one.
+        let _ = Arc::unwrap_or_clone(provider()).install_default();
+        assert!(Arc::ptr_eq(&provider(), CryptoProvider::get_default().unwrap()));
+    }
 }

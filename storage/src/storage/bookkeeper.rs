@@ -88,7 +88,8 @@ impl BookKeeperConnector {
         self
     }
 
-    /// Uses TLS to ZooKeeper. Installs `ring` as the default rustls provider if the process has none.
+    /// Uses TLS to ZooKeeper. Installs aws-lc as the default rustls provider if the process has none,
+    /// so install your own provider first.
     ///
     /// # Errors
     /// [`TlsError`] if a certificate or key is unusable, or the feature `zookeeper-tls` is off.

@@ -114,9 +114,8 @@ impl Security {
             tls = tls.and_then(|tls| tls.with_pem_identity(&chain, &key));
         }
         let tls = tls.map_err(|error| TlsError::Unusable(error.to_string()))?;
-        // The client library panics without a default provider. An error means that there is one.
-        #[expect(deprecated, reason = "the provider of `TlsClient`")]
-        let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
+        // The client library takes no provider, and panics without a default one. An error means that there is one.
+        let _ = tokio_rustls::rustls::crypto::aws_lc_rs::default_provider().install_default();
         Ok(Self { tls: Some(tls), ..self })
     }
 
