@@ -35,6 +35,14 @@ pub(crate) async fn run() -> ExitCode {
             Ok(cli) => cli,
             Err(error) => return refuse(&error),
         };
+    let is_service = matches!(
+        command,
+        Command::Run(_)
+            | Command::OnRegion(RegionCommand::Serve { .. } | RegionCommand::Autorecovery(_))
+    );
+    if is_service {
+        crate::open_files::raise_limit();
+    }
     // The daemon configures its own log. Other commands log little unless RUST_LOG is set.
     if !matches!(command, Command::Run(_)) {
         let default = match &command {

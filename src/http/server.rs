@@ -1,6 +1,5 @@
 //! Accepts connections, and bounds their number and their idle time.
 
-use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +8,7 @@ use axum::Router;
 use futures::FutureExt;
 use georepl::Error;
 use georepl::storage::autorecovery::AutoRecovery;
-use georepl::storage::net::{Admission, Stream, Ticket, is_loopback_ip};
+use georepl::storage::net::{Admission, Clients, Stream, Ticket, is_loopback_ip};
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -25,14 +24,13 @@ use super::monitor::Monitor;
 use super::routes;
 use super::state::{Role, Settings, State};
 
-/// A further client takes the place of an idle one. It is well below the usual limit of 1,024 open files.
+/// A further client takes the place of an idle one. A low limit on open files lowers the number.
 pub(super) const CONNECTIONS_MAX: usize = 512;
 /// How long a connection may be idle, or take to send a request's headers.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 const HEADER_BYTES_MAX: usize = 64 << 10;
 /// How long a client may take to read a response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// A running HTTP server. Dropping it closes its connections.
 pub(crate) struct Server {
@@ -106,31 +104,22 @@ impl Server {
 
 async fn accept(socket: TcpListener, state: Arc<State>, mut closing: watch::Receiver<bool>) {
     let (router, mut connections) = (routes::router(&state), JoinSet::new());
-    let admission = Admission::new(CONNECTIONS_MAX);
-    let next = async || Ok::<_, io::Error>((socket.accept().await?.0, admission.admit().await));
+    let admission = Admission::new(Clients::Http, CONNECTIONS_MAX);
     loop {
-        let accepted = tokio::select! {
-            accepted = next() => accepted,
+        let ((stream, _), ticket) = tokio::select! {
+            accepted = admission.accept(|| socket.accept()) => accepted,
             _ = closing.changed() => break,
         };
         while connections.try_join_next().is_some() {}
-        match accepted {
-            Ok((stream, ticket)) => {
-                let ticket = Arc::new(ticket);
-                let served =
-                    serve(stream, (router.clone(), ticket.clone()), state.clone(), closing.clone());
-                connections.spawn(async move {
-                    tokio::select! {
-                        () = Box::pin(served) => {}
-                        () = ticket.evicted() => {}
-                    }
-                });
+        let ticket = Arc::new(ticket);
+        let served =
+            serve(stream, (router.clone(), ticket.clone()), state.clone(), closing.clone());
+        connections.spawn(async move {
+            tokio::select! {
+                () = Box::pin(served) => {}
+                () = ticket.evicted() => {}
             }
-            Err(error) => {
-                tracing::warn!("cannot accept an HTTP connection: {error}");
-                sleep(ACCEPT_RETRY_DELAY).await;
-            }
-        }
+        });
     }
     drop(socket);
     while connections.join_next().await.is_some() {}

@@ -66,7 +66,14 @@ impl Daemon {
     /// # Panics
     /// If it does not start.
     pub fn start_with(binary: &str, directory: &Path, flags: &[&str]) -> Self {
-        let mut command = Command::new(binary);
+        Self::start_through(Command::new(binary), directory, flags)
+    }
+
+    /// As [`start_with`](Self::start_with), through a command that becomes the binary, such as `prlimit`.
+    ///
+    /// # Panics
+    /// If it does not start.
+    pub fn start_through(mut command: Command, directory: &Path, flags: &[&str]) -> Self {
         command.args(["run", "--config", "georepl.toml"]).args(flags).current_dir(directory);
         command
             .env_remove("RUST_LOG")

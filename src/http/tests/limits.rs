@@ -59,7 +59,7 @@ fn idle_connections_make_room_for_a_health_check() {
     let fixture = Fixture::new();
     let idle = hold(&fixture, super::super::server::CONNECTIONS_MAX + 2, "");
     assert_eq!(fixture.anonymous.send("GET /healthz").status, 200);
-    assert!(!any_waits(&idle[..1]) && any_waits(&idle[100..200]));
+    assert!(!any_waits(&idle[..1]) && any_waits(&idle[400..500]));
 }
 
 #[test]

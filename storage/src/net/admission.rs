@@ -1,21 +1,31 @@
 //! Limits a listener's connections without letting idle clients keep working ones out.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::descriptors::Clients;
 
 /// A connection keeps its place for at least this long without progress.
 const GRACE: Duration = Duration::from_secs(1);
+/// The least [`GRACE`] of a listener that has fewer places than it wants.
+const GRACE_MIN: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The least time between two warnings that `accept` fails.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The places of one listener.
 #[derive(Debug)]
 pub struct Admission {
+    clients: Clients,
+    grace: Duration,
+    last_warning: Mutex<Option<Instant>>,
     free: Arc<Semaphore>,
     next_id: AtomicU64,
     places: Places,
@@ -41,15 +51,47 @@ pub struct Ticket {
 }
 
 impl Admission {
-    /// For so many connections.
-    pub fn new(places: usize) -> Self {
-        let (next_id, taken) = Default::default();
-        Self { free: Arc::new(Semaphore::new(places)), next_id, places: taken }
+    /// For `wanted` connections, or as many as the limit on open files allows these clients.
+    pub fn new(clients: Clients, wanted: usize) -> Self {
+        Self::with_places(clients, clients.limit(wanted), wanted)
+    }
+
+    fn with_places(clients: Clients, places: usize, wanted: usize) -> Self {
+        // A health check waits in the kernel's queue behind idle clients. Fewer places must not make that wait longer.
+        let grace = GRACE.mul_f64(places as f64 / wanted as f64).max(GRACE_MIN);
+        let (last_warning, next_id, taken) = Default::default();
+        let free = Arc::new(Semaphore::new(places));
+        Self { clients, grace, last_warning, free, next_id, places: taken }
+    }
+
+    /// The next connection from a listener's `accept`, with its place. A dropped call may close that connection.
+    pub async fn accept<T, F>(&self, accept: impl Fn() -> F) -> (T, Ticket)
+    where
+        F: Future<Output = io::Result<T>>,
+    {
+        loop {
+            match accept().await {
+                Ok(connection) => return (connection, self.admit().await),
+                Err(error) => self.warn(&error),
+            }
+            // Usually the process is out of descriptors, and an idle connection has one.
+            self.evict();
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn warn(&self, error: &io::Error) {
+        let mut last_warning = self.last_warning.lock();
+        if last_warning.is_none_or(|time| time.elapsed() >= WARNING_INTERVAL) {
+            *last_warning = Some(Instant::now());
+            let listener = self.clients.listener();
+            tracing::warn!("{listener} cannot accept a connection: {error}; check ulimit -n");
+        }
     }
 
     /// Waits for a place. If none is free, it evicts the connection that has been idle for longest,
     /// and a trusted one only if no other is idle. Cancel-safe.
-    pub async fn admit(&self) -> Ticket {
+    async fn admit(&self) -> Ticket {
         let permit = loop {
             if self.free.available_permits() == 0 {
                 self.evict();
@@ -69,7 +111,7 @@ impl Admission {
     fn evict(&self) {
         let mut places = self.places.lock();
         let idle = places.iter().filter_map(|(id, it)| Some((it.is_trusted, it.idle_since?, *id)));
-        if let Some((.., id)) = idle.min().filter(|it| it.1.elapsed() >= GRACE)
+        if let Some((.., id)) = idle.min().filter(|it| it.1.elapsed() >= self.grace)
             && let Some(place) = places.remove(&id)
         {
             place.evicted.notify_one();
@@ -115,7 +157,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn stranger_is_evicted_before_a_trusted_client_and_a_busy_one_never() {
-        let admission = Admission::new(3);
+        let admission = Admission::with_places(Clients::Http, 3, 3);
         let (busy, trusted) = (admission.admit().await, admission.admit().await);
         let (stranger, start) = (admission.admit().await, Instant::now());
         busy.set_busy();
@@ -131,5 +173,18 @@ mod tests {
         assert!(start.elapsed() >= GRACE);
         let _second = replace(trusted).await.unwrap();
         assert!(replace(busy).await.is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn idle_connection_gives_its_descriptor_to_a_client_that_cannot_be_accepted() {
+        let admission = Admission::with_places(Clients::Http, 3, 3);
+        let (idle, is_closed) = (admission.admit().await, std::cell::Cell::new(false));
+        let accept = || async { is_closed.get().then_some(()).ok_or_else(|| io::Error::other("")) };
+        let close = async {
+            idle.evicted().await;
+            is_closed.set(true);
+        };
+        let both = async { tokio::join!(admission.accept(accept), close) };
+        assert!(timeout(10 * GRACE, both).await.is_ok());
     }
 }

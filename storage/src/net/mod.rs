@@ -2,6 +2,7 @@
 
 mod admission;
 mod connect;
+mod descriptors;
 #[doc(hidden)]
 pub mod pem;
 mod plaintext;
@@ -12,6 +13,8 @@ mod tls;
 pub use self::admission::{Admission, Ticket};
 #[doc(hidden)]
 pub use self::connect::connect;
+#[doc(hidden)]
+pub use self::descriptors::Clients;
 #[doc(hidden)]
 pub use self::plaintext::{is_loopback, is_loopback_ip, permits_plaintext};
 pub use self::tls::{TlsClient, TlsError, TlsIdentity};

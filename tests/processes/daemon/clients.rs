@@ -1,13 +1,16 @@
 //! What the local clients of a daemon's listeners can get, and what they cannot take.
 
 use std::fs;
+use std::net::TcpStream;
 use std::os::unix::fs::MetadataExt;
+use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use georepl_tests::daemon::TOKEN;
+use georepl_tests::daemon::{Daemon, LISTENER, TOKEN};
 
-use crate::Site;
+use super::{config, to_east};
+use crate::{BINARY, Site, assert_ok, lines, run};
 
 const NOBODY: u32 = 65534;
 
@@ -30,4 +33,29 @@ fn monitoring_on_loopback_needs_a_token_from_other_users_with_tools() {
         assert_eq!(status(NOBODY, "/v1/topics", &["--oauth2-bearer", TOKEN]), "200");
         assert_eq!(status(NOBODY, "/healthz", &[]), "200");
     }
+}
+
+#[test]
+fn idle_clients_of_all_listeners_leave_descriptors_for_everything_else() {
+    let site = Site::new();
+    let (directory, region) = (site.beside("east"), site.region_of("east"));
+    fs::create_dir(&directory).unwrap();
+    let listener = format!("{LISTENER}handshake_timeout = '1h'\n");
+    fs::write(directory.join("georepl.toml"), config("east", &listener)).unwrap();
+    let mut limited = Command::new("prlimit");
+    limited.args(["--nofile=128", BINARY]);
+    let east = Daemon::start_through(limited, &directory, &[]);
+
+    // The clients of each listener alone are more than the process can open.
+    let _idle = Vec::from_iter((0..130).map(|_| {
+        let tcp = [east.http().address, east.listener()].map(|to| TcpStream::connect(to).unwrap());
+        (tcp, UnixStream::connect(format!("{region}/socket")).unwrap())
+    }));
+    assert_eq!(east.http().send("GET /healthz").status, 200);
+    assert_ok(&run(&["topic", "list", "--region", &region]));
+    let west = site.daemon("west", &to_east(east.listener(), "*"));
+    west.publish("orders", &lines(0..3));
+    assert_eq!(east.read("orders", 3), lines(0..3));
+    let log = east.log().join("\n");
+    assert!(!log.contains("open files"), "{log}");
 }

@@ -31,7 +31,7 @@ pub struct ListenerConfig {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ListenerLimits {
-    /// Established connections. Default 64.
+    /// Established connections, up to an eighth of the process's limit on open files. Default 64.
     pub connections: u32,
     /// Open sessions of all connections together. Default 65,536.
     pub topics: u32,

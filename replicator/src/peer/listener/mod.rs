@@ -5,13 +5,13 @@ mod connection;
 mod session;
 mod state;
 
+use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-use std::{fmt, io};
+use std::time::Instant;
 
 use futures::future::BoxFuture;
-use georepl_storage::net::Admission;
+use georepl_storage::net::{Admission, Clients};
 use tokio::net::TcpListener;
 use tokio::sync::{Mutex, watch};
 use tokio::task::{JoinHandle, JoinSet};
@@ -24,7 +24,6 @@ use super::error::PeerError;
 
 /// The number of connections that may be in their handshake at once.
 const HANDSHAKES_MAX: usize = 256;
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Accepts replication from [`PeerRemote`](super::PeerRemote)s. Dropping it stops it.
 pub struct PeerListener {
@@ -109,20 +108,12 @@ impl fmt::Debug for PeerListener {
 
 fn accept(socket: TcpListener, listener: Arc<Listener>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let (handshakes, mut connections) = (Admission::new(HANDSHAKES_MAX), JoinSet::new());
-        let next = async || Ok::<_, io::Error>((socket.accept().await?, handshakes.admit().await));
-        while let Some(accepted) = listener.closing.run_until_cancelled(next()).await {
+        let handshakes = Admission::new(Clients::PeerHandshakes, HANDSHAKES_MAX);
+        let (mut connections, closing) = (JoinSet::new(), &listener.closing);
+        let next = || handshakes.accept(|| socket.accept());
+        while let Some(((stream, address), turn)) = closing.run_until_cancelled(next()).await {
             while connections.try_join_next().is_some() {}
-            match accepted {
-                Ok(((stream, address), turn)) => {
-                    connections.spawn(connection::serve(listener.clone(), stream, address, turn));
-                }
-                Err(error) => {
-                    // Usually the process is out of file descriptors.
-                    tracing::warn!("cannot accept a peer connection: {error}");
-                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
-                }
-            }
+            connections.spawn(connection::serve(listener.clone(), stream, address, turn));
         }
         drop(socket);
         while connections.join_next().await.is_some() {}

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use georepl_storage::net::Clients;
 use metrics::{Counter, Gauge, counter, gauge};
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -56,6 +57,8 @@ pub(super) struct Listener {
     /// Counts the work that the destination has completed for any peer.
     pub(super) completions: AtomicU64,
     pub(super) last_refusal: watch::Sender<Option<(Instant, String)>>,
+    /// The configured limit, or less under a low limit on open files.
+    connections_max: usize,
     connections: Arc<Semaphore>,
     topics: Semaphore,
     peers: Mutex<Vec<Weak<Peer>>>,
@@ -90,13 +93,15 @@ impl Listener {
         policy: Policy,
     ) -> Self {
         REFUSALS.into_iter().for_each(|reason| refusals(reason).increment(0));
+        let connections_max = Clients::Peers.limit(limits.connections as usize);
         Self {
             destination,
             policy: watch::Sender::new(Arc::new(policy)),
             closing: CancellationToken::new(),
             completions: AtomicU64::new(0),
             last_refusal: watch::Sender::new(None),
-            connections: Arc::new(Semaphore::new(limits.connections as usize)),
+            connections_max,
+            connections: Arc::new(Semaphore::new(connections_max)),
             topics: Semaphore::new(limits.topics as usize),
             peers: Mutex::default(),
             limits,
@@ -130,8 +135,12 @@ impl Listener {
         tls: bool,
     ) -> Result<Arc<Peer>, PeerError> {
         let permit = self.connections.clone().try_acquire_owned().map_err(|_| {
-            let limit = self.limits.connections;
-            refusal("connections", format!("the listener is at its limit of {limit} connections"))
+            let limit = self.connections_max;
+            let mut message = format!("the listener is at its limit of {limit} connections");
+            if limit < self.limits.connections as usize {
+                message += "; raise its process's limit on open files (ulimit -n)";
+            }
+            refusal("connections", message)
         })?;
         let labels = [("peer", cluster.clone())];
         let peer = Arc::new(Peer {
