@@ -8,14 +8,16 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use georepl::admin::Admin;
 use georepl::manager::Manager;
+use georepl::storage::net::{Admission, Clients};
 use georepl::{Misplaced, Region};
 use parking_lot::Mutex;
+use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::UnixListener;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
 use super::failure::{Exit, Failure};
-use super::framing::Duplex;
+use super::framing::{Duplex, HANDSHAKE_TIMEOUT};
 use super::lock_file::LockFile;
 use super::overrides::Overrides;
 use super::protocol::Purpose;
@@ -27,7 +29,9 @@ use crate::config::{Location, Pulsar};
 const FAILURE_PERIOD: Duration = Duration::from_secs(8);
 /// How long a shutdown waits for commands in progress.
 pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(15);
-/// The delay before another attempt to reach an owner or to accept a connection.
+/// The connections that may have sent nothing yet. A further one takes the place of the oldest.
+const SILENT_CLIENTS_MAX: usize = 256;
+/// The delay before another attempt to reach an owner.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Serves one connection. It is a parameter because `replicate` can make this process the owner of
@@ -256,17 +260,26 @@ impl Owner {
 }
 
 async fn accept(listener: UnixListener, owner: Weak<Owner>) {
+    let admission = Admission::new(Clients::Commands, SILENT_CLIENTS_MAX);
+    let mut silent = JoinSet::new();
     loop {
-        match listener.accept().await {
-            Ok((stream, _)) => {
-                let Some(owner) = owner.upgrade() else { return };
+        let ((stream, _), ticket) = admission.accept(|| listener.accept()).await;
+        if owner.strong_count() == 0 {
+            return;
+        }
+        while silent.try_join_next().is_some() {}
+        let owner = owner.clone();
+        silent.spawn(async move {
+            // `readable` can return before any data has arrived. Longer reads bypass this buffer.
+            let mut stream = BufReader::with_capacity(1, stream);
+            let has_spoken = tokio::select! {
+                biased;
+                first = tokio::time::timeout(HANDSHAKE_TIMEOUT, stream.fill_buf()) => first.is_ok(),
+                () = ticket.evicted() => false,
+            };
+            if has_spoken && let Some(owner) = owner.upgrade() {
                 owner.serve(Box::new(stream));
             }
-            Err(error) => {
-                // Usually the process is out of file descriptors.
-                tracing::warn!("cannot accept a connection: {error}");
-                tokio::time::sleep(RETRY_DELAY).await;
-            }
-        }
+        });
     }
 }
