@@ -4,8 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use georepl::Error;
-use georepl::storage::net::{Stream, TlsIdentity, TlsServer};
-use parking_lot::Mutex;
+use georepl::storage::net::{LastUsable, Stream, TlsIdentity, TlsServer};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
@@ -20,12 +19,12 @@ pub(crate) struct Tls {
     cert: Reference,
     key: Reference,
     /// During a rotation the two files may not match for a moment.
-    last_usable: Mutex<TlsServer>,
+    last_usable: LastUsable<TlsServer>,
 }
 
 impl Tls {
     pub(crate) fn new(cert: Reference, key: Reference) -> Result<Arc<Self>, Error> {
-        let last_usable = Mutex::new(load(&cert, &key)?);
+        let last_usable = LastUsable::new("certificate", Some(load(&cert, &key)?));
         Ok(Arc::new(Self { cert, key, last_usable }))
     }
 
@@ -46,11 +45,8 @@ impl Tls {
     }
 
     fn current(&self) -> TlsServer {
-        match load(&self.cert, &self.key) {
-            Ok(server) => *self.last_usable.lock() = server,
-            Err(error) => tracing::warn!("keeping the previous HTTP certificate: {error}"),
-        }
-        self.last_usable.lock().clone()
+        let server = self.last_usable.update("the HTTP server", load(&self.cert, &self.key));
+        server.expect("the server starts with a usable certificate")
     }
 }
 

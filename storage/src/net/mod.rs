@@ -3,6 +3,7 @@
 mod admission;
 mod connect;
 mod descriptors;
+mod last_usable;
 #[doc(hidden)]
 pub mod pem;
 mod plaintext;
@@ -15,6 +16,8 @@ pub use self::admission::{Admission, Ticket};
 pub use self::connect::connect;
 #[doc(hidden)]
 pub use self::descriptors::Clients;
+#[doc(hidden)]
+pub use self::last_usable::LastUsable;
 #[doc(hidden)]
 pub use self::plaintext::{is_loopback, is_loopback_ip, permits_plaintext};
 pub use self::tls::{TlsClient, TlsError, TlsIdentity};

@@ -1,6 +1,6 @@
 //! Reads certificates and keys as editors and `cat` leave them.
 
-use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::tls::TlsError;
@@ -22,8 +22,22 @@ pub fn certificates(
 ) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let all: Result<Vec<_>, _> =
         CertificateDer::pem_slice_iter(normalized(pem).as_bytes()).collect();
-    let all = all.map_err(|error| TlsError::Pem { what, reason: error.to_string() })?;
+    let all = all.map_err(|error| TlsError::Pem { what, reason: describe(&error) })?;
     if all.is_empty() { Err(TlsError::Empty(what)) } else { Ok(all) }
+}
+
+/// The library's messages quote the text as byte values, and the text may contain a private key.
+fn describe(error: &pem::Error) -> String {
+    match error {
+        pem::Error::MissingSectionEnd { end_marker } => {
+            let is_certificate = end_marker.starts_with(b"CERTIFICATE");
+            let line = if is_certificate { "-----END CERTIFICATE-----" } else { "-----END" };
+            format!("it is cut off before the line {line}; copy the whole file again")
+        }
+        pem::Error::IllegalSectionStart { .. } => "a -----BEGIN line is malformed".into(),
+        pem::Error::Base64Decode(_) => "a block is not valid base64".into(),
+        other => other.to_string(),
+    }
 }
 
 /// The first private key. An error quotes nothing of the text.
@@ -63,6 +77,19 @@ mod tests {
         for mark in ["#", "# "] {
             let retired = String::from_iter(first.lines().map(|it| format!("{mark}{it}\n")));
             assert_eq!(count(format!("{retired}{second}")), [b.der().clone()]);
+        }
+    }
+
+    #[test]
+    fn damage_is_described_in_words() {
+        let whole = rcgen::generate_simple_self_signed(["a".into()]).unwrap().cert.pem();
+        for (text, cause) in [
+            (&whole[..300], "cut off before the line -----END CERTIFICATE-----"),
+            (&whole[..20], "a -----BEGIN line is malformed"),
+            (&whole.replacen("MII", "M!I", 1), "not valid base64"),
+        ] {
+            let error = certificates("CA bundle", text.as_bytes()).unwrap_err().to_string();
+            assert!(error.contains(cause) && !error.contains('['), "{error}");
         }
     }
 

@@ -3,8 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use georepl_storage::net::is_loopback_ip;
-use parking_lot::Mutex;
+use georepl_storage::net::{LastUsable, is_loopback_ip};
 
 use crate::peer::access::Access;
 use crate::peer::buffer::Buffer;
@@ -104,7 +103,7 @@ impl ListenerConfig {
 /// The settings that a reload replaces.
 pub(super) struct Policy {
     /// The files, and the last usable settings that they contained.
-    tls: Option<(PeerTls, Mutex<ServerTls>)>,
+    tls: Option<(PeerTls, LastUsable<ServerTls>)>,
     access: Option<Access>,
 }
 
@@ -112,7 +111,9 @@ impl Policy {
     pub(super) fn new(config: &ListenerConfig) -> Result<Self, PeerError> {
         config.check().map_err(PeerError::Config)?;
         let tls = match &config.tls {
-            Some(files) => Some((files.clone(), Mutex::new(files.server()?))),
+            Some(files) => {
+                Some((files.clone(), LastUsable::new("certificates", Some(files.server()?))))
+            }
             None => None,
         };
         Ok(Self { tls, access: config.access.clone() })
@@ -122,11 +123,8 @@ impl Policy {
     pub(super) async fn tls(&self) -> Option<ServerTls> {
         let (files, last_usable) = self.tls.as_ref()?;
         let files = files.clone();
-        match tls::load(move || files.server()).await {
-            Ok(tls) => *last_usable.lock() = tls,
-            Err(error) => tracing::warn!("keeping the previous TLS certificates: {error}"),
-        }
-        Some(last_usable.lock().clone())
+        let tls = last_usable.update("the peer listener", tls::load(move || files.server()).await);
+        Some(tls.expect("the policy starts with usable certificates"))
     }
 
     pub(super) fn allows_peer(&self, cluster: &str) -> bool {

@@ -12,7 +12,6 @@ pub(super) mod consumer;
 pub(super) mod error;
 pub(super) mod finding;
 mod http;
-mod last_usable;
 pub(super) mod ledgers;
 pub(super) mod oauth2;
 pub(super) mod options;

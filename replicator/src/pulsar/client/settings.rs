@@ -3,13 +3,12 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use georepl_storage::net::{Stream, TlsClient};
+use georepl_storage::net::{LastUsable, Stream, TlsClient};
 use parking_lot::Mutex;
 
 use super::address::Address;
 use super::config::{PulsarConfig, dial, read, read_tls};
 use super::error::PulsarError;
-use super::last_usable::LastUsable;
 use super::oauth2::Tokens;
 use super::options::PulsarOptions;
 use super::pace::Pace;
@@ -32,7 +31,8 @@ impl Settings {
             .map(|oauth2| Tokens::new(oauth2, &config).map(Arc::new))
             .transpose()?;
         let pace = Pace::of(config.admin_url.as_deref(), options.admin_rate);
-        let (token, tls_client) = (LastUsable::new("token"), LastUsable::new("certificates"));
+        let (token, tls_client) =
+            (LastUsable::new("token", None), LastUsable::new("certificates", None));
         Ok(Self { config, oauth2, token, tls_client, pace, caches: Mutex::default() })
     }
 
