@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
-use georepl_storage::net::{self, Stream};
+use georepl_storage::net::{self, LastUsable, Stream, TlsClient};
 use h2::client::SendRequest;
 use http::{Request, StatusCode};
 use parking_lot::Mutex;
@@ -61,11 +61,12 @@ pub(super) struct Waiter {
 impl Connection {
     pub(super) async fn open(
         config: Arc<PeerConfig>,
+        tls: Arc<LastUsable<TlsClient>>,
         address: Address,
         local: Arc<str>,
     ) -> Result<Arc<Self>, PeerError> {
         let timeout = config.request_timeout;
-        let handshake = Box::pin(Self::handshake(config, address, &local));
+        let handshake = Box::pin(Self::handshake(config, tls, address, &local));
         let opened = tokio::time::timeout(timeout, handshake).await;
         let timed_out = |_| PeerError::Unreachable(format!("no handshake within {timeout:?}"));
         opened.map_err(timed_out)?.map(Arc::new)
@@ -73,6 +74,7 @@ impl Connection {
 
     async fn handshake(
         config: Arc<PeerConfig>,
+        tls: Arc<LastUsable<TlsClient>>,
         address: Address,
         local: &str,
     ) -> Result<Self, PeerError> {
@@ -84,7 +86,7 @@ impl Connection {
             .max_header_list_size(HTTP_HEADER_BYTES_MAX)
             .max_local_error_reset_streams(None)
             .enable_push(false)
-            .handshake(connect(&config, &address, received.clone()).await?)
+            .handshake(connect(&config, &tls, &address, received.clone()).await?)
             .await?;
         let keep_alive = config.keep_alive;
         let (welcome, mut reader, mut writer) = tokio::select! {
@@ -169,6 +171,7 @@ impl State {
 
 async fn connect(
     config: &Arc<PeerConfig>,
+    last_usable: &LastUsable<TlsClient>,
     address: &Address,
     received: Arc<Flag>,
 ) -> Result<Box<dyn Stream>, PeerError> {
@@ -176,7 +179,8 @@ async fn connect(
     let stream = Box::new(Monitored { stream, received });
     let Some(files) = config.tls.clone() else { return Ok(stream) };
     let server_name = config.server_name.clone();
-    let client = tls::load(move || files.client(server_name.as_deref())).await?;
+    let client = tls::load(move || files.client(server_name.as_deref())).await;
+    let client = last_usable.update(&config.url, client)?;
     Ok(client.connect(address.host.clone(), stream).await?)
 }
 

@@ -13,6 +13,7 @@ use std::sync::{Arc, OnceLock};
 use async_trait::async_trait;
 use futures::future::{BoxFuture, Shared, join_all};
 use futures::{FutureExt, StreamExt, stream};
+use georepl_storage::net::{LastUsable, TlsClient};
 use parking_lot::Mutex;
 
 pub use self::config::PeerConfig;
@@ -36,6 +37,7 @@ pub struct PeerRemote(Arc<Client>);
 
 struct Client {
     config: Arc<PeerConfig>,
+    tls: Arc<LastUsable<TlsClient>>,
     hosts: Vec<Address>,
     /// The index of the host that succeeded last. It is tried first.
     preferred: AtomicUsize,
@@ -55,9 +57,10 @@ impl PeerRemote {
     /// [`PeerError::Config`].
     pub fn new(config: PeerConfig) -> Result<Self, PeerError> {
         let hosts = config.hosts()?;
-        config.tls.as_ref().map(|tls| tls.client(config.server_name.as_deref())).transpose()?;
+        let tls = config.tls.as_ref().map(|tls| tls.client(config.server_name.as_deref()));
         Ok(Self(Arc::new(Client {
             name: config.cluster.clone().map(OnceLock::from).unwrap_or_default(),
+            tls: Arc::new(LastUsable::new("certificates", tls.transpose()?)),
             config: Arc::new(config),
             hosts,
             preferred: AtomicUsize::new(0),
@@ -135,7 +138,7 @@ impl PeerRemote {
 
     /// The slot's open connection or pending attempt, or else a new attempt.
     fn dial(&self, source: &Source, host: usize) -> Dial {
-        let Client { config, hosts, connections, .. } = &*self.0;
+        let Client { config, tls, hosts, connections, .. } = &*self.0;
         let number = crc32c::crc32c(source.topic.as_bytes()) % u32::from(config.connections.get());
         let slot = (source.cluster.clone(), host, number);
         let is_usable = |dial: &&Dial| {
@@ -147,7 +150,8 @@ impl PeerRemote {
             return dial.clone();
         }
         // A task, so that the attempt goes on if its first caller gives up.
-        let attempt = Connection::open(config.clone(), hosts[host].clone(), source.cluster.clone());
+        let (address, local) = (hosts[host].clone(), source.cluster.clone());
+        let attempt = Connection::open(config.clone(), tls.clone(), address, local);
         let attempt = tokio::spawn(attempt).map(|joined| {
             joined.unwrap_or_else(|error| Err(PeerError::Unreachable(error.to_string())))
         });
