@@ -80,20 +80,37 @@ pub(crate) fn printable(text: &str) -> String {
 }
 
 /// A token, a certificate or a key. `Debug` hides the value.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone)]
 pub enum Secret {
     /// The value.
     Text(Arc<str>),
     /// A file with the value. It is read again for every connection and every new login, so
     /// replacing the file rotates the secret.
     File(PathBuf),
+    /// A function that returns the value, or why there is none. It is called whenever a file would
+    /// be read, and may block. Its error is logged, so it must not contain the secret.
+    Callback(Arc<dyn Fn() -> Result<String, String> + Send + Sync>),
 }
+
+impl PartialEq for Secret {
+    fn eq(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Text(own), Self::Text(other)) => own == other,
+            (Self::File(own), Self::File(other)) => own == other,
+            (Self::Callback(own), Self::Callback(other)) => Arc::ptr_eq(own, other),
+            _ => false,
+        }
+    }
+}
+
+impl Eq for Secret {}
 
 impl Secret {
     /// Blocks on the file system. `what` names the secret in an error.
     pub(crate) fn read(&self, what: &str) -> Result<String, String> {
         match self {
             Self::Text(text) => Ok(text.to_string()),
+            Self::Callback(read) => read(),
             Self::File(path) => fs::read_to_string(path)
                 .map(|text| text.trim_start_matches('\u{feff}').to_owned())
                 .map_err(|error| {
@@ -107,6 +124,7 @@ impl fmt::Debug for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Text(_) => f.write_str("Text(..)"),
+            Self::Callback(_) => f.write_str("Callback(..)"),
             Self::File(path) => f.debug_tuple("File").field(path).finish(),
         }
     }

@@ -119,6 +119,10 @@ impl SecretOptions {
         self.0.get(name)
     }
 
+    pub(super) fn get_mut(&mut self, name: &str) -> Option<&mut Reference> {
+        self.0.get_mut(name)
+    }
+
     pub(super) fn references(&self) -> Vec<Reference> {
         self.0.values().cloned().collect()
     }

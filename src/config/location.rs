@@ -55,6 +55,17 @@ impl Location {
         Ok(self)
     }
 
+    /// The name that the region has or will get, if that shows without a connection.
+    pub(crate) fn likely_name(&self) -> Option<String> {
+        match self {
+            Self::Directory(path) => georepl::Region::name_in(path).or_else(|| {
+                Some(std::path::absolute(path).ok()?.file_name()?.to_string_lossy().into())
+            }),
+            Self::Cluster(cluster) => cluster.name().map(Into::into),
+            Self::Pulsar(pulsar) => pulsar.name().map(Into::into),
+        }
+    }
+
     /// Topic settings for a directory. Its bookies have no frame size limit, so it can receive the
     /// large entries that Pulsar writes.
     pub(crate) fn directory_ledger_config() -> ManagedLedgerConfig {

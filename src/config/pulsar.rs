@@ -19,6 +19,7 @@ use super::address::{
     seconds, write_suffix,
 };
 use super::reading::Reading;
+use super::secret::Reference;
 
 /// Such as `pulsar+ssl://host:6651?ca=file:ca.pem&token=env:TOKEN#east`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,27 +71,12 @@ impl Pulsar {
         Ok(PulsarRemote::with_options(config, self.options()?)?)
     }
 
-    /// Fails for a token or for OAuth2 credentials that no cluster could accept. An empty token passes.
-    pub(crate) fn check_credentials(&self) -> Result<(), String> {
-        let read = |name| {
-            let text = self.secrets.get(name).map(|at| Ok((at, at.fetch(name)?)));
-            text.transpose().map_err(|error: Error| error.to_string())
-        };
-        if let Some((at, token)) = read(TOKEN)?
-            && token.expose().trim().contains(char::is_control)
-        {
-            return Err(format!(
-                "{at} has more than one line, or binary data; it needs only the token"
-            ));
-        }
-        if let Some((at, text)) = read(OAUTH2_CREDENTIALS)? {
-            let credentials: serde_json::Value =
-                serde_json::from_str(text.expose()).unwrap_or_default();
-            if !["client_id", "client_secret"].iter().all(|name| credentials[name].is_string()) {
-                return Err(format!("{at} must be JSON with client_id and client_secret"));
-            }
-        }
-        Ok(())
+    pub(crate) fn token(&self) -> Option<&Reference> {
+        self.secrets.get(TOKEN)
+    }
+
+    pub(crate) fn oauth2_credentials(&self) -> Option<&Reference> {
+        self.secrets.get(OAUTH2_CREDENTIALS)
     }
 
     fn options(&self) -> Result<PulsarOptions, Error> {

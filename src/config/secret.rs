@@ -6,6 +6,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::sync::Arc;
 
 use georepl::{Error, peer};
 use serde::{Deserialize, Serialize};
@@ -37,17 +38,56 @@ impl fmt::Debug for Secret {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Reference {
     /// A UTF-8 file. Its byte order mark and its final LF or CRLF are not part of the value.
-    File(PathBuf),
+    File(PathBuf, Supplier),
     /// An environment variable.
     Environment(String),
 }
 
+/// Gives the connections a file's content in place of the file, if it is set. The daemon sets one that holds
+/// back unusable content. A supplier is no part of a reference's identity.
+#[derive(Clone, Default)]
+pub(crate) struct Supplier(Option<Arc<Supply>>);
+
+type Supply = dyn Fn() -> Result<String, String> + Send + Sync;
+
+impl PartialEq for Supplier {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for Supplier {}
+
+impl fmt::Debug for Supplier {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Supplier(..)")
+    }
+}
+
 impl Reference {
+    /// Makes [`rotating`](Self::rotating) and [`current`](Self::current) take a file's content from `supply`.
+    pub(crate) fn supply_with(
+        &mut self,
+        supply: impl Fn() -> Result<String, String> + Send + Sync + 'static,
+    ) {
+        if let Self::File(_, supplier) = self {
+            *supplier = Supplier(Some(Arc::new(supply)));
+        }
+    }
+
+    /// The secret for one connection.
+    pub(crate) fn current(&self, what: &str) -> Result<Secret, Error> {
+        match self {
+            Self::File(_, Supplier(Some(supply))) => supply().map(Secret).map_err(Error::invalid),
+            _ => self.fetch(what),
+        }
+    }
+
     /// Reads the secret. `what` names it in an error.
     pub(crate) fn fetch(&self, what: &str) -> Result<Secret, Error> {
         let secret = self.fetch_verbatim(what)?;
         Ok(match self {
-            Self::File(_) => secret.without_bom_and_cr(),
+            Self::File(..) => secret.without_bom_and_cr(),
             Self::Environment(_) => secret,
         })
     }
@@ -56,7 +96,7 @@ impl Reference {
     /// the ACLs and ledger passwords that it stored.
     pub(crate) fn fetch_verbatim(&self, what: &str) -> Result<Secret, Error> {
         let text = match self {
-            Self::File(path) => fs::read_to_string(path)
+            Self::File(path, _) => fs::read_to_string(path)
                 .map(|text| text.strip_suffix('\n').unwrap_or(&text).to_owned())
                 .map_err(|error| {
                     let is_binary = error.kind() == ErrorKind::InvalidData;
@@ -83,7 +123,8 @@ impl Reference {
     pub(crate) fn rotating(&self, what: &str) -> Result<peer::Secret, Error> {
         let secret = self.fetch(what)?;
         Ok(match self {
-            Self::File(path) => peer::Secret::File(path.clone()),
+            Self::File(_, Supplier(Some(supply))) => peer::Secret::Callback(supply.clone()),
+            Self::File(path, _) => peer::Secret::File(path.clone()),
             Self::Environment(_) => peer::Secret::Text(secret.expose().into()),
         })
     }
@@ -91,7 +132,9 @@ impl Reference {
     /// Makes a file path absolute, for a process with another working directory.
     pub(crate) fn absolute(self) -> Self {
         match self {
-            Self::File(path) => Self::File(std::path::absolute(&path).unwrap_or(path)),
+            Self::File(path, supplier) => {
+                Self::File(std::path::absolute(&path).unwrap_or(path), supplier)
+            }
             Self::Environment(_) => self,
         }
     }
@@ -102,7 +145,9 @@ impl FromStr for Reference {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         match text.split_once(':').filter(|it| !it.1.is_empty()) {
-            Some((kind, path)) if kind.eq_ignore_ascii_case("file") => Ok(Self::File(path.into())),
+            Some((kind, path)) if kind.eq_ignore_ascii_case("file") => {
+                Ok(Self::File(path.into(), Supplier::default()))
+            }
             Some((kind, name)) if kind.eq_ignore_ascii_case("env") => {
                 Ok(Self::Environment(name.to_owned()))
             }
@@ -116,7 +161,7 @@ impl FromStr for Reference {
 impl fmt::Display for Reference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::File(path) => write!(f, "file:{}", path.display()),
+            Self::File(path, _) => write!(f, "file:{}", path.display()),
             Self::Environment(name) => write!(f, "env:{name}"),
         }
     }

@@ -11,13 +11,12 @@ use bytesize::ByteSize;
 use metrics::gauge;
 use parking_lot::Mutex;
 
-use super::certificates::{self, Configured, expiry, expiry_of_pair};
+use super::certificates::{self, Configured, EXPIRY_WARNING};
 use crate::config::file::Config;
 use crate::config::{Location, Reference, Remote};
 
 const INTERVAL: Duration = Duration::from_secs(5);
-/// These two are the thresholds of the shipped alerts.
-pub(super) const EXPIRY_WARNING: Duration = Duration::from_secs(14 * 86_400);
+/// The threshold of the shipped alert.
 const FREE_PERCENT_MIN: u64 = 10;
 
 #[derive(Default)]
@@ -37,7 +36,7 @@ struct Watched {
 #[derive(Clone)]
 enum Certificate {
     /// Each connection reads it again, with its key. A listener keeps the old pair until both fit.
-    Rotating(Reference, Option<Reference>),
+    Rotating(Configured),
     /// The clients of ZooKeeper and the bookies keep the one that they started with.
     Loaded(Result<SystemTime, String>),
 }
@@ -45,12 +44,11 @@ enum Certificate {
 impl Resources {
     pub(super) fn configure(&self, config: &Config) {
         let (old, mut new) = (self.watched.lock().clone(), Watched::default());
-        for Configured { key, reference, private_key, is_rotating } in
-            certificates::configured(config)
-        {
-            let loaded = || Certificate::Loaded(expiry(&key, &reference));
-            let certificate = match is_rotating {
-                true => Certificate::Rotating(reference, private_key),
+        for configured in certificates::configured(config) {
+            let key = configured.key.clone();
+            let loaded = || Certificate::Loaded(expiry(&configured));
+            let certificate = match configured.is_rotating {
+                true => Certificate::Rotating(configured.clone()),
                 false => old.certificates.get(&key).cloned().unwrap_or_else(loaded),
             };
             new.certificates.insert(key, certificate);
@@ -149,15 +147,17 @@ fn check_disk(path: &Path) -> Option<Finding> {
     Some(Finding { label: "path", subject, gauges, warning })
 }
 
+fn expiry(certificate: &Configured) -> Result<SystemTime, String> {
+    certificate.expiry(&certificate.read()?)
+}
+
 fn check_certificate(key: &str, certificate: &Certificate) -> Finding {
     const RESTART: &str = "replace it and restart georepl";
     let remedy = |it: &Reference| {
-        if matches!(it, Reference::File(_)) { "replace the file" } else { RESTART }
+        if matches!(it, Reference::File(..)) { "replace the file" } else { RESTART }
     };
     let (expiry, remedy) = match certificate {
-        Certificate::Rotating(cert, private_key) => {
-            (expiry_of_pair(key, cert, private_key.as_ref()), remedy(cert))
-        }
+        Certificate::Rotating(configured) => (expiry(configured), remedy(&configured.reference)),
         Certificate::Loaded(expiry) => (expiry.clone(), RESTART),
     };
     let now = SystemTime::now();

@@ -12,14 +12,14 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::credentials::{self, EmptyTokens};
+use super::credentials::CredentialsInUse;
 use super::division::Division;
 use super::host::{DaemonHost, ReloadRequest};
 use super::logging::{self, Log};
 use super::recovery::Recovery;
 use super::rules::Remotes;
 use super::settings::{Settings, SettingsFile};
-use super::stalls;
+use super::{check, stalls};
 use crate::config::Location;
 use crate::control::{Failure, Owner, Reloader};
 use crate::http::{Host, Server};
@@ -36,7 +36,7 @@ pub(super) struct Service {
     listener: Option<PeerListener>,
     remotes: Remotes,
     recovery: Recovery,
-    empty_tokens: EmptyTokens,
+    credentials: CredentialsInUse,
     tasks: JoinSet<()>,
 }
 
@@ -70,9 +70,10 @@ impl Service {
             standbys,
             last_refusal,
         });
-        let empty_tokens = EmptyTokens::of(&settings.config);
+        let mut credentials = CredentialsInUse::default();
+        credentials.add(&settings.credentials);
         let (listener, remotes, recovery, tasks) = Default::default();
-        Self { settings, owner, log, host, http, listener, remotes, recovery, empty_tokens, tasks }
+        Self { settings, owner, log, host, http, listener, remotes, recovery, credentials, tasks }
     }
 
     pub(super) fn reloader(&self, path: &Path) -> Reloader {
@@ -125,14 +126,12 @@ impl Service {
         }
         self.recovery.apply(config, self.host.admin.manager().source_region()).await;
         // One remote's certificate must not keep the others from starting, and a restart must not clear the alert.
-        let unusable = credentials::check(config, &self.empty_tokens).err();
-        unusable
-            .iter()
-            .for_each(|error| tracing::error!("starting with an unusable secret: {error}"));
-        self.note_reload(
-            unusable
-                .map(|error| format!("The daemon has started with an unusable secret: {error}")),
-        );
+        let refusal = check::warnings(&self.settings).err();
+        if let Some(error) = &refusal {
+            tracing::error!("starting although run --check fails: {error}");
+        }
+        let warn = |error| format!("The daemon has started although run --check fails: {error}");
+        self.note_reload(refusal.map(warn));
         if let Some(http) = &mut self.http {
             http.attach(self.host.clone());
         }
@@ -143,7 +142,6 @@ impl Service {
 
     /// Reads the file again. After an error the running configuration stays in force.
     pub(super) async fn reload(&mut self, file: SettingsFile<'_>) -> Result<(), Error> {
-        self.empty_tokens.forget_filled();
         let result = self.replace_settings(file).await;
         match &result {
             Ok(Applied { started, stopped, restarted, .. }) => {
@@ -159,19 +157,28 @@ impl Service {
     }
 
     async fn replace_settings(&mut self, file: SettingsFile<'_>) -> Result<Applied, Error> {
-        let settings = Settings::load(file)?;
+        let (settings, warnings) = check::load_checked(file)?;
         settings.check_reload_of(&self.settings)?;
-        credentials::check(&settings.config, &self.empty_tokens)?;
-        // A remote that was already configured must not prevent other changes.
-        for added in settings.config.addresses() {
-            if !self.settings.config.addresses().any(|it| it == added) {
-                super::check::check_address(&settings.config, &added.0, &added.1)?;
-            }
-        }
-        let filter = logging::filter(&settings.config)?;
         let rules = self.remotes.rules(&settings.config, &self.owner).await?;
         self.manager().check(&rules)?;
-        // This is the first change, and the last step that can fail.
+        self.configure(&settings)?;
+        // The manager checks the rules again, and a replication may have changed its answer.
+        let applied = match self.manager().apply(rules).await {
+            Ok(applied) => applied,
+            Err(refusal) => return self.configure(&self.settings).and(Err(refusal)),
+        };
+        self.credentials.refresh();
+        self.credentials.add(&settings.credentials);
+        self.settings = settings;
+        self.recovery.apply(&self.settings.config, self.host.admin.manager().source_region()).await;
+        self.set_retention().await;
+        warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        Ok(applied)
+    }
+
+    /// Sets the listeners, the log and the limits. After an error it has changed none of them.
+    fn configure(&self, settings: &Settings) -> Result<(), Error> {
+        let filter = logging::filter(&settings.config)?;
         if let (Some(listener), Some(config)) = (&self.listener, &settings.listener) {
             let reloaded = listener.reload(config.clone());
             reloaded.map_err(|error| settings.config.error("listener", error))?;
@@ -180,12 +187,8 @@ impl Service {
         if let (Some(http), Some((_, changed))) = (&self.http, &settings.http) {
             http.configure(changed.clone());
         }
-        self.set_limits(&settings);
-        self.settings = settings;
-        self.recovery.apply(&self.settings.config, self.host.admin.manager().source_region()).await;
-        let applied = self.manager().apply(rules).await?;
-        self.set_retention().await;
-        Ok(applied)
+        self.set_limits(settings);
+        Ok(())
     }
 
     /// It follows the rules, which keep a topic's entries until it has their cursors.

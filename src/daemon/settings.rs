@@ -12,6 +12,7 @@ use georepl::storage::DurableConfig;
 use georepl::storage::net::is_loopback_ip;
 use georepl::{Error, Region, RegionBuilder};
 
+use super::credentials::Credentials;
 use super::{logging, retention, rules};
 use crate::config::file::{Config, HttpTable, ListenerTable};
 use crate::config::{Location, normalized};
@@ -34,6 +35,7 @@ pub(crate) struct SettingsFile<'a> {
 /// A valid configuration.
 pub(super) struct Settings {
     pub(super) config: Config,
+    pub(super) credentials: Credentials,
     pub(super) http: Option<(SocketAddr, http::Settings)>,
     pub(super) listener: Option<ListenerConfig>,
     pub(super) retention: retention::Rules,
@@ -44,7 +46,8 @@ impl Settings {
         Self::new(Config::read(path)?.with_shard(shard)?)
     }
 
-    pub(super) fn new(config: Config) -> Result<Self, Error> {
+    pub(super) fn new(mut config: Config) -> Result<Self, Error> {
+        let credentials = Credentials::attach_to(&mut config);
         logging::filter(&config)?;
         if let Location::Pulsar(address) = &config.region.0 {
             if let Some(bookies) = &config.from_bookies {
@@ -71,7 +74,7 @@ impl Settings {
         {
             return Err(config.error("listener.listen", "http.listen has the same address"));
         }
-        Ok(Self { retention: retention::rules(&config)?, config, http, listener })
+        Ok(Self { retention: retention::rules(&config)?, config, credentials, http, listener })
     }
 
     pub(super) fn region(&self) -> &Location {

@@ -51,7 +51,7 @@ impl Tls {
 }
 
 fn load(cert: &Reference, key: &Reference) -> Result<TlsServer, Error> {
-    let (cert, key) = (cert.fetch("certificate")?, key.fetch("key")?);
+    let (cert, key) = (cert.current("certificate")?, key.current("key")?);
     let identity =
         TlsIdentity { chain_pem: cert.expose().as_bytes(), key_pem: key.expose().as_bytes() };
     TlsServer::new(identity, None).map_err(Error::invalid)

@@ -233,9 +233,33 @@ impl Config {
         let own = http.chain(listener).flatten().map(|it| it.0.clone());
         let of_addresses = self.addresses().flat_map(|(_, address)| address.rotating_secrets());
         own.chain(of_addresses).filter_map(|reference| match reference {
-            Reference::File(path) => Some(path),
+            Reference::File(path, _) => Some(path),
             Reference::Environment(_) => None,
         })
+    }
+
+    /// The secret that each connection reads again, by its key, such as `http.cert` or `remote.east.token`.
+    pub(crate) fn rotating_secret_mut(&mut self, key: &str) -> Option<&mut Reference> {
+        let (table, option) = key.rsplit_once('.')?;
+        let own = match (table, option) {
+            ("http", "cert") => &mut self.http.as_mut()?.cert,
+            ("http", "key") => &mut self.http.as_mut()?.key,
+            ("listener", "ca") => &mut self.listener.as_mut()?.ca,
+            ("listener", "cert") => &mut self.listener.as_mut()?.cert,
+            ("listener", "key") => &mut self.listener.as_mut()?.key,
+            ("source", _) => {
+                let Location::Pulsar(source) = &mut self.region.0 else { return None };
+                return source.secrets.get_mut(option);
+            }
+            _ => {
+                return match &mut self.remotes.get_mut(table.strip_prefix("remote.")?)?.url.0 {
+                    Remote::Pulsar(to) => to.secrets.get_mut(option),
+                    Remote::Peer(to) => to.secrets.get_mut(option),
+                    Remote::Region(_) => None,
+                };
+            }
+        };
+        own.as_mut().map(|reference| &mut reference.0)
     }
 
     /// An error that names the file, the key and its line.

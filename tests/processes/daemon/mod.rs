@@ -8,6 +8,7 @@ mod mesh;
 mod offline;
 mod pod;
 mod reasons;
+mod reload;
 mod reports;
 mod restart;
 mod restores;

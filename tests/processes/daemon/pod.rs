@@ -84,7 +84,7 @@ fn watch_reports_an_unusable_secret_of_a_remote() {
     volume.swap(&[("georepl.toml", &file), ("token", "first"), ("ca", &ca)]);
     let west = Daemon::start_with(BINARY, &volume.directory, &["--watch"]);
     for (token, ca, result) in [
-        ("\n", &*ca, "changed nothing: token is empty"),
+        ("\n", &*ca, "remote.east.token: file:token is empty"),
         ("second", "junk", "remote.east.ca: file:ca contains no certificate"),
         ("second", &ca, "reloaded"),
     ] {
@@ -97,8 +97,9 @@ fn watch_reports_an_unusable_secret_of_a_remote() {
         assert!(repeated.contains(result), "{repeated}");
         let mut check = georepl(&["run", "--check", "--config", "georepl.toml"]);
         check.current_dir(&volume.directory).env("GEOREPL_TEST_TOKEN", TOKEN);
-        let said = stderr(&check.output().unwrap());
-        assert_eq!(said.contains("warning: token is empty"), token == "\n", "{said}");
+        let checked = check.output().unwrap();
+        assert_eq!(checked.status.success(), result == "reloaded");
+        assert!(checked.status.success() || stderr(&checked).contains(result), "{checked:?}");
     }
 }
 
@@ -115,8 +116,7 @@ fn reload_stays_failed_while_a_secret_is_unusable_also_without_watch_and_after_a
         metric(&metrics, &["georepl_config_last_reload_successful"])
     };
     for (token, ca, result) in [
-        // A cluster without authentication accepts an empty token.
-        ("", &*ca, "reloaded"),
+        ("", &*ca, "token is empty"),
         ("first", &ca, "reloaded"),
         ("\u{feff}\r\n", &ca, "token is empty"),
         ("two\nlines", &ca, "more than one line"),
