@@ -6,6 +6,7 @@ mod config;
 mod control;
 mod daemon;
 mod http;
+mod log_repeats;
 mod open_files;
 mod terminal;
 

@@ -15,11 +15,14 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches};
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::cli::args::{Cli, Command, RegionCommand};
 use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
 use crate::control::{Failure, say, say_error};
+use crate::log_repeats::{self, Repeats};
 
 pub(crate) async fn run() -> ExitCode {
     let definition = args::command();
@@ -65,12 +68,16 @@ pub(crate) async fn run() -> ExitCode {
             }
             _ => "off",
         };
-        let default = format!("{default},georepl::source::notices=warn");
+        let default = format!("{default},georepl::source::notices=warn,{}", log_repeats::DIRECTIVE);
         let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default));
         let log =
             tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| crate::terminal::Log);
+        // A short command could exit before the summary of its repeats.
+        let follows =
+            matches!(&command, Command::OnRegion(RegionCommand::Replicate(args)) if args.follow);
+        let repeats = (is_service || follows).then(Repeats::start);
         // Reporting a failed write would panic if standard error is closed.
-        log.log_internal_errors(false).init();
+        log.log_internal_errors(false).finish().with(repeats).init();
     }
     report_panics_once();
     let (message, code) = match command {

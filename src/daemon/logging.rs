@@ -8,10 +8,11 @@ use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Registry, fmt, reload};
 
 use crate::config::file::{Config, LogFormat};
+use crate::log_repeats::Repeats;
 
 /// The other modules log every topic, ledger and session at `info`.
-const DEFAULT_LEVEL: &str =
-    "warn,georepl::daemon=info,georepl_replicator::peer=info,georepl_storage::autorecovery=info";
+const DEFAULT_LEVEL: &str = "warn,georepl::daemon=info,georepl::log_repeats=info,\
+    georepl_replicator::peer=info,georepl_storage::autorecovery=info";
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 
 pub(super) struct Log(reload::Handle<EnvFilter, Registry>);
@@ -20,7 +21,8 @@ impl Log {
     pub(super) fn start(format: LogFormat, filter: EnvFilter) -> Self {
         let (filter, handle) = reload::Layer::new(filter);
         // Reporting a failed write would panic, because it also goes to standard error.
-        let (registry, layer) = (Registry::default().with(filter), fmt::layer());
+        let (registry, layer) =
+            (Registry::default().with(filter).with(Repeats::start()), fmt::layer());
         let layer = layer.log_internal_errors(false).with_writer(stderr);
         match format {
             LogFormat::Text => registry.with(layer).init(),

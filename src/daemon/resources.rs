@@ -84,8 +84,15 @@ impl Resources {
                     gauge!(name, label => subject.clone()).set(value);
                     exported.insert((name, label, subject.clone()));
                 }
-                let Some(warning) = warning else { continue };
-                if !self.warnings.lock().contains_key(&subject) {
+                let has_warned = self.warnings.lock().contains_key(&subject);
+                let Some(warning) = warning else {
+                    if has_warned {
+                        let what = if label == "path" { "disk of" } else { "certificate" };
+                        tracing::info!("The warning about the {what} {subject} has ended");
+                    }
+                    continue;
+                };
+                if !has_warned {
                     tracing::warn!("{warning}");
                 }
                 warnings.insert(subject, warning);

@@ -5,10 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use georepl::__private::{Scope, group};
+use tokio::time::Instant;
 
 use crate::http::{Condition, Sample};
 
 const INTERVAL: Duration = Duration::from_secs(3);
+/// A stall is logged again after this time, although its numbers are unchanged.
+const REMINDER_INTERVAL: Duration = Duration::from_secs(300);
 
 /// The numbers of one remote's replications.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -27,11 +30,13 @@ impl Stalls {
 /// stall is logged although its number keeps changing.
 pub(super) async fn log(samples: impl Fn() -> Vec<Sample>, scope: Scope) {
     let (mut logged, mut previous) = (BTreeMap::<Arc<str>, Stalls>::new(), BTreeMap::new());
+    let mut logged_at = BTreeMap::<Arc<str>, Instant>::new();
     loop {
         tokio::time::sleep(INTERVAL).await;
         let replications = samples();
         let current = count(&replications);
         for (remote, stalls) in logged.extract_if(.., |remote, _| !current.contains_key(remote)) {
+            logged_at.remove(&remote);
             if stalls != Stalls::default() {
                 report(&remote, Stalls::default(), &replications, &scope);
             }
@@ -42,9 +47,12 @@ pub(super) async fn log(samples: impl Fn() -> Vec<Sample>, scope: Scope) {
                 *before == stalls
                     || (before.kinds() == stalls.kinds() && last.kinds() != stalls.kinds())
             };
-            if previous.get(remote).is_some_and(is_settled)
-                && logged.insert(remote.clone(), stalls).unwrap_or_default() != stalls
-            {
+            let has_changed = previous.get(remote).is_some_and(is_settled) && last != stalls;
+            let is_due = |time: &Instant| time.elapsed() >= REMINDER_INTERVAL;
+            let is_lasting = last != Stalls::default() && logged_at.get(remote).is_some_and(is_due);
+            if has_changed || is_lasting {
+                logged.insert(remote.clone(), stalls);
+                logged_at.insert(remote.clone(), Instant::now());
                 report(remote, stalls, &replications, &scope);
             }
         }

@@ -57,11 +57,7 @@ impl Job {
 
     pub(super) fn warn(&self, cause: &dyn Display) {
         let (topic, remote) = self.link();
-        if let Some(line) =
-            self.quota.log_limit.admit(topic, format!("replication failed: {cause}"))
-        {
-            tracing::warn!(topic, remote, "{line}");
-        }
+        tracing::warn!(topic, remote, "replication failed: {cause}");
     }
 
     /// Logs a finding with its commands, for the first few topics that have it.

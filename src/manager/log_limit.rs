@@ -1,4 +1,4 @@
-//! Keeps one cause from filling the log with a line for each topic.
+//! Keeps one finding from filling the log with a notice and a command for each topic.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -23,6 +23,9 @@ use crate::error::{Error, ErrorKind};
 use crate::source::region::{arrivals, lookup};
 use crate::source::{Arrival, CursorRecord, Depth, ReplicationRecord, TopicRecord, TopicSource};
 
+/// The log target of the lines that record a loss. A service never summarizes those.
+const LOSSES: &str = concat!(module_path!(), "::losses");
+
 /// Lets a replication that is being restarted take its slot again.
 const DEBOUNCE: Duration = Duration::from_millis(500);
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -193,6 +196,7 @@ impl Survey {
                 let (topic, entries) = (&**topic, it.record.undelivered());
                 if entries > 0 {
                     tracing::warn!(
+                        target: LOSSES,
                         topic,
                         remote,
                         entries,
@@ -208,7 +212,7 @@ impl Survey {
             let key = (topic.clone(), remote.clone());
             let has_seen_gap = self.gaps.lock().contains(&key);
             if let Some(gap) = it.gap.as_ref().filter(|_| is_free && !has_seen_gap) {
-                tracing::warn!(topic = &**topic, remote, "{}", gap.finding.detail);
+                tracing::warn!(target: LOSSES, topic = &**topic, remote, "{}", gap.finding.detail);
                 super::pulsar::count_gap(gap.blocks);
                 self.gaps.lock().insert(key);
             } else if it.gap.is_none() && it.cursor.error.is_none() {

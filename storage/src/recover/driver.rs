@@ -20,6 +20,9 @@ use crate::time::Time;
 use crate::transport::{CompletionSink, Request, RequestBody, Response};
 use crate::trust::Trust;
 
+/// The log target of the lines that record a loss. A service never summarizes those.
+const LOSSES: &str = concat!(module_path!(), "::losses");
+
 /// Entries that are looked for or written back at once, when they are known to be small: enough that a round trip within
 /// a data centre brings more than it costs.
 const ENTRIES_IN_FLIGHT_MAX: usize = 256;
@@ -186,7 +189,7 @@ fn shuffled(registry: &mut Registry, rng: &mut Rng) -> Arc<[RegisteredBookie]> {
 fn report(ledger: LedgerId, machine: &Machine, recovered: &Recovered) {
     let Progress { entries_written_back, entries_lost, .. } = machine.progress();
     if entries_lost > 0 {
-        tracing::warn!(%ledger, entries_lost, "recovery continued past entries that have no valid replica");
+        tracing::warn!(target: LOSSES, %ledger, entries_lost, "recovery continued past entries that have no valid replica");
     }
     let state = recovered.record.state();
     match recovered.closed_by {
@@ -196,7 +199,7 @@ fn report(ledger: LedgerId, machine: &Machine, recovered: &Recovered) {
         }
         ClosedBy::ThisRecovery { length: LengthIs::LowerBound } => {
             tracing::warn!(
-                %ledger, ?state, entries_written_back,
+                target: LOSSES, %ledger, ?state, entries_written_back,
                 "recovered and closed the ledger; its length is a lower bound, because the last entry is unreadable"
             );
         }

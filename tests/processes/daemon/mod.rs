@@ -4,6 +4,7 @@ mod clients;
 mod commands;
 mod deploy;
 mod lifecycle;
+mod log;
 mod mesh;
 mod offline;
 mod pod;

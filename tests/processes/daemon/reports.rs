@@ -206,6 +206,7 @@ fn certificates_and_disks_are_watched() {
     until("the new pair", || {
         (!overview(&east)["warnings"].to_string().contains("certificate")).then_some(())
     });
+    logged(&east, "The warning about the certificate listener.cert has ended");
 
     install(authority.issue_expired(&["east"]));
     warned(&east, "listener.cert expired at 2001-01-01");

@@ -72,7 +72,7 @@ async fn while_allowed<T>(
         result = work => return result,
     }
     let message = not_allowed(peer, topic);
-    tracing::warn!("refused a session: {message}");
+    tracing::warn!(topic, "refused a session: {message}");
     Err(refusal("access", message)).inspect_err(|error| peer.listener.note(error))
 }
 
