@@ -27,7 +27,7 @@ jobs:
     container: {image: "rust:1.100-bookworm", options: --init --privileged}
     steps:
       - uses: actions/checkout@v7
-        # The part semver builds the released commits.
+        # The part kubernetes upgrades from a released chart, which it takes from the history.
         with: {fetch-depth: 0, persist-credentials: false}
       - uses: ./.github/actions/setup
       - run: .ci/full "$PART"
