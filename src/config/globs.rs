@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 
 /// Globs for full topic names.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "Encoded", into = "Encoded")]
 pub(crate) struct Globs {
     pub(crate) matching: Vec<String>,
     pub(crate) except: Vec<String>,
@@ -23,20 +22,6 @@ pub(crate) struct Planned {
     pub(crate) map: Renames,
     /// Globs for subscription names.
     pub(crate) subscriptions: Vec<String>,
-}
-
-#[derive(Serialize, Deserialize)]
-#[serde(untagged)]
-enum Encoded {
-    Plain(Vec<String>),
-    /// Since version 7.
-    WithExceptions {
-        r#match: Vec<String>,
-        except: Vec<String>,
-        /// An older owner ignores it.
-        #[serde(default, skip_serializing_if = "Vec::is_empty")]
-        planned: Vec<Planned>,
-    },
 }
 
 impl Globs {
@@ -85,27 +70,6 @@ impl Globs {
             patterns.push(pattern);
         }
         Ok(patterns)
-    }
-}
-
-impl From<Encoded> for Globs {
-    fn from(encoded: Encoded) -> Self {
-        match encoded {
-            Encoded::Plain(matching) => Self { matching, ..Self::default() },
-            Encoded::WithExceptions { r#match, except, planned } => {
-                Self { matching: r#match, except, planned }
-            }
-        }
-    }
-}
-
-impl From<Globs> for Encoded {
-    fn from(Globs { matching, except, planned }: Globs) -> Self {
-        if except.is_empty() && planned.is_empty() {
-            Self::Plain(matching)
-        } else {
-            Self::WithExceptions { r#match: matching, except, planned }
-        }
     }
 }
 
