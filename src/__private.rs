@@ -1,6 +1,4 @@
 //! What only georepl's own binary and tests use. It can change in any release.
-//!
-//! A report from an older process has only text, which then becomes the finding's detail.
 
 use std::convert::Infallible;
 
@@ -163,10 +161,7 @@ pub fn standbys(manager: &Manager) -> Vec<Standby> {
 }
 
 pub fn warnings_of_status(status: &Status) -> Vec<Finding> {
-    match status.findings.is_empty() {
-        true => status.warnings.iter().map(|it| Finding::new("warning", it)).collect(),
-        false => status.findings.clone(),
-    }
+    status.findings.clone()
 }
 
 /// Its failure, its stall or its gap.

@@ -44,8 +44,6 @@ pub(crate) enum StoreFailure {
     SecondBackup,
     /// A subscription needs entries that the backup has deleted.
     Trimmed,
-    /// The region's owner is too old to record runs.
-    NoRunRecords,
 }
 
 /// The class of an [`Error`].

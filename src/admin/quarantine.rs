@@ -30,7 +30,6 @@ pub struct QuarantinedEntry {
     /// Its state.
     pub state: QuarantineState,
     /// The entry's defect. `None` if it is readable now, for example if the remote rejected it.
-    #[serde(default)]
     pub reason: Option<String>,
 }
 

@@ -41,12 +41,10 @@ pub struct Status {
     /// The bookies, sorted by ID.
     pub bookies: Vec<BookieStatus>,
     /// Ledgers whose writers have marked them as under-replicated, or that name a lost bookie.
-    #[serde(default)]
     pub under_replicated_ledgers: Vec<u64>,
     /// The requested topics.
     pub topics: Vec<TopicStatus>,
     /// Conditions that stop appends now or soon, missing replicas and unfinished restores.
-    #[serde(default)]
     pub warnings: Vec<String>,
     /// The warnings as values.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

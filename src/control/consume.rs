@@ -4,7 +4,6 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use georepl::TopicReader;
 use georepl::admin::resolve_position;
 use georepl::cursor::{Entry, Position, ReadLimits};
-use georepl::replicator::message::Frame as Message;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::failure::Failure;
@@ -55,9 +54,6 @@ pub(super) async fn run(
     let available = |reader: &TopicReader<'_>| if waits { u64::MAX } else { reader.backlog() };
     let wanted = (request.until == Until::End).then(|| available(&reader).min(count));
     let mut start = serde_json::json!({ "from": from, "wanted": wanted });
-    if request.stored {
-        start["stored"] = true.into();
-    }
     outbox.send(&Reply::Progress(start.clone())).await?;
     loop {
         let wanted = (count - consumed.entries).min(available(&reader));
@@ -88,12 +84,7 @@ pub(super) async fn run(
         for entry in entries {
             consumed.entries += 1;
             consumed.last = Some(entry.position.to_string());
-            let data = if request.stored {
-                encode_at(entry.position, &entry.payload)
-            } else {
-                encode(&entry)
-            };
-            outbox.feed(Frame::Data(data)).await?;
+            outbox.feed(Frame::Data(encode_at(entry.position, &entry.payload))).await?;
         }
         outbox.flush().await?;
     }
@@ -117,13 +108,6 @@ async fn read_within(
     drop(read);
     let reservation = budget.reserve(bytes).await;
     Ok(reader.next(ReadLimits { entries: 1, ..limits }).await?.map(|read| (read, reservation)))
-}
-
-/// Position, then payload. An entry that is not a valid message is sent as stored.
-pub(super) fn encode(entry: &Entry) -> Bytes {
-    let message = Message::parse(entry.payload.clone());
-    let payload = message.map_or_else(|_| entry.payload.clone(), |message| message.payload());
-    encode_at(entry.position, &payload)
 }
 
 /// Position, then payload.

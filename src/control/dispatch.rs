@@ -112,8 +112,7 @@ async fn execute(
             let source = Source { cluster: cluster.into(), topic: topic.into() };
             report(copies::send(owner, source, outbox).await?)
         }
-        Command::StoreSubscriptions { topic, positions }
-        | Command::StoreIndirect { topic, positions } => {
+        Command::StoreSubscriptions { topic, positions } => {
             report(owner.region()?.store_subscriptions(&topic, positions).await.map(|()| topic)?)
         }
         Command::StoreSchemas { topic, history } => {

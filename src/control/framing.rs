@@ -1,7 +1,7 @@
 //! The framing of the control protocol: one line of JSON with the request, then frames both ways.
 //!
 //! ```text
-//!   {"georepl":4,"command":{…}}\n      once, from the client
+//!   {"georepl":8,"command":{…}}\n      once, from the client
 //!   ┌────────┬──────┬───────────┐
 //!   │ length │ kind │   body    │      any number, in both directions
 //!   │  u32   │  u8  │           │

@@ -19,9 +19,9 @@ use crate::config::plan::{Plan, Rule, Tuning};
 pub(crate) use crate::config::{Globs, Renames};
 use crate::config::{Peer, Planned, Pulsar, Remote, Secret};
 
-/// The newest protocol version. An owner refuses newer requests, so raise it with every new field
-/// that an older owner must not ignore.
-pub(crate) const VERSION: u64 = 7;
+/// The protocol version. An owner serves no other, so raise it in every release that changes a request, a reply or
+/// a report. A client of any version must be able to read the refusal, so [`Versioned`] and [`Reply::Failed`] never change.
+pub(crate) const VERSION: u64 = 8;
 
 /// The first line of a connection.
 #[derive(Debug, Serialize, Deserialize)]
@@ -31,39 +31,8 @@ pub(crate) struct Request {
 }
 
 impl Request {
-    /// A request has the oldest version that can express it, so that an older owner serves it.
-    pub(crate) fn new(command: Command) -> Self {
-        let georepl = match &command {
-            Command::Resend { .. } | Command::Rejoin { .. } | Command::Watermarks { .. } => VERSION,
-            _ if command
-                .globs()
-                .is_some_and(|it| !(it.except.is_empty() && it.planned.is_empty())) =>
-            {
-                VERSION
-            }
-            Command::Matching { command, .. } => Self::new((**command).clone()).georepl.max(5),
-            Command::StorePolicies(_)
-            | Command::Reload { .. }
-            | Command::CheckPeer { .. }
-            | Command::HandOver
-            | Command::RemoveRetention { .. } => 6,
-            Command::Check { map, patterns, .. } if !(map.is_empty() && patterns.is_empty()) => 6,
-            Command::Replicate(request) if request.settings.policies != PolicyFlags::default() => 6,
-            Command::Replicate(request) if request.settings != ReplicateSettings::default() => 5,
-            Command::Move { how: Move::SeekTime(_), .. }
-            | Command::Verify { .. }
-            | Command::Copies { .. }
-            | Command::StoreSubscriptions { .. }
-            | Command::StoreIndirect { .. }
-            | Command::StoreSchemas { .. }
-            | Command::UpdateRuns(_)
-            | Command::IsUnused { .. }
-            | Command::Remotes
-            | Command::RemoveRemote { .. }
-            | Command::Pause { .. } => 5,
-            _ => 4,
-        };
-        Self { georepl, command }
+    pub(crate) const fn new(command: Command) -> Self {
+        Self { georepl: VERSION, command }
     }
 }
 
@@ -77,7 +46,6 @@ pub(crate) struct Versioned {
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Command {
     /// Asks for the [`OwnerInfo`].
-    #[serde(rename = "holder")]
     Owner,
     /// Asks a command to release the region to a daemon. The response says whether it will.
     HandOver,
@@ -90,9 +58,7 @@ pub(crate) enum Command {
     Check {
         to: Pulsar,
         topics: Vec<String>,
-        #[serde(default, skip_serializing_if = "Renames::is_empty")]
         map: Renames,
-        #[serde(default, skip_serializing_if = "Globs::is_empty")]
         patterns: Globs,
     },
     CheckPeer {
@@ -108,11 +74,9 @@ pub(crate) enum Command {
     /// Only for a Pulsar source, on which each command works directly.
     CheckSource {
         to: Option<Pulsar>,
-        #[serde(flatten)]
         policies: PolicyFlags,
         map: Renames,
         topics: Vec<String>,
-        #[serde(default, skip_serializing_if = "Globs::is_empty")]
         patterns: Globs,
     },
     /// Runs a command with the matching topics in place of all topics.
@@ -125,10 +89,8 @@ pub(crate) enum Command {
     Receive(SessionRequest),
     Verify {
         to: Remote,
-        #[serde(default)]
         map: Renames,
         topics: Vec<String>,
-        #[serde(default, skip_serializing_if = "Globs::is_empty")]
         patterns: Globs,
     },
     /// The digests of a cluster's entries come back as data frames.
@@ -137,11 +99,6 @@ pub(crate) enum Command {
         topic: String,
     },
     StoreSubscriptions {
-        topic: String,
-        positions: manager::SubscriptionPositions,
-    },
-    /// An older owner refuses it. It would take these for positions that were read from the source.
-    StoreIndirect {
         topic: String,
         positions: manager::SubscriptionPositions,
     },
@@ -162,15 +119,12 @@ pub(crate) enum Command {
     Status {
         topics: Vec<String>,
         /// Only for a Pulsar source, whose commands no other process serves.
-        #[serde(default, skip_serializing_if = "Vec::is_empty")]
         standbys: Vec<StandbyRequest>,
         /// Only for a Pulsar source too.
-        #[serde(default, skip_serializing_if = "Vec::is_empty")]
         configured: Vec<Configured>,
     },
     Why {
         topics: Vec<String>,
-        #[serde(default, skip_serializing_if = "Vec::is_empty")]
         configured: Vec<Configured>,
     },
     StatsInternal {
@@ -192,13 +146,10 @@ pub(crate) enum Command {
         topics: Vec<String>,
         run: Run,
         consent: Consent,
-        /// An older owner ignores it, and refuses the command for its missing consent.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         if_drained: bool,
     },
     Resend {
         remote: String,
-        #[serde(default, skip_serializing_if = "Option::is_none")]
         to: Option<Remote>,
         topics: Vec<String>,
         run: Run,
@@ -206,9 +157,7 @@ pub(crate) enum Command {
     },
     Rejoin {
         remote: String,
-        #[serde(default, skip_serializing_if = "Option::is_none")]
         to: Option<Remote>,
-        #[serde(default, skip_serializing_if = "Renames::is_empty")]
         map: Renames,
         topics: Vec<String>,
         run: Run,
@@ -268,18 +217,6 @@ impl Command {
         if patterns.is_empty() { self } else { Self::Matching { patterns, command: self.into() } }
     }
 
-    fn globs(&self) -> Option<&Globs> {
-        match self {
-            Self::Matching { patterns, .. }
-            | Self::Check { patterns, .. }
-            | Self::CheckPeer { patterns, .. }
-            | Self::CheckSource { patterns, .. }
-            | Self::Verify { patterns, .. } => Some(patterns),
-            Self::Replicate(request) => Some(&request.settings.patterns),
-            _ => None,
-        }
-    }
-
     /// Whether its client continues with the next owner when this one shuts down.
     pub(crate) fn is_resumable(&self) -> bool {
         matches!(self, Self::Publish { .. } | Self::Consume(_) | Self::Replicate(_))
@@ -306,16 +243,13 @@ impl Command {
     }
 }
 
-/// The entries come back as data frames.
+/// The entries come back as data frames, as they are stored.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ConsumeRequest {
     pub(crate) topic: String,
     pub(crate) from: Start,
     pub(crate) count: Option<u64>,
     pub(crate) until: Until,
-    /// Asks for each entry as it is stored. An owner that sends them so repeats it in its first report.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) stored: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -327,10 +261,7 @@ pub(crate) struct ReplicateRequest {
     pub(crate) quarantine_after: Option<u32>,
     /// Entries per second and topic.
     pub(crate) rate: Option<NonZeroU32>,
-    #[serde(default)]
     pub(crate) create_topics: bool,
-    /// Since version 5.
-    #[serde(default)]
     pub(crate) settings: ReplicateSettings,
 }
 
@@ -390,10 +321,7 @@ pub(crate) struct CutoverRequest {
     pub(crate) full: bool,
     pub(crate) terminate: bool,
     pub(crate) policies: PolicyFlags,
-    #[serde(default)]
     pub(crate) live: LiveFlags,
-    /// A Pulsar source has no other owner process that could ignore this.
-    #[serde(default)]
     pub(crate) undo: bool,
 }
 
@@ -416,11 +344,9 @@ pub(crate) struct LiveFlags {
     pub(crate) wait: bool,
     pub(crate) timeout: Option<Duration>,
     pub(crate) consumers_only: bool,
-    /// The client sends a [`Declaration`]. A Pulsar source has no other owner process that could ignore this.
-    #[serde(default)]
+    /// The client sends a [`Declaration`].
     pub(crate) declares_stop: bool,
     /// Missing history blocks.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) history: bool,
 }
 
@@ -433,17 +359,11 @@ pub(crate) enum Declaration {
 
 /// The values of `--policies`, `--permissions` and `--shared-namespace`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
 pub(crate) struct PolicyFlags {
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) policies: bool,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) permissions: bool,
-    /// An older owner may ignore it, because that changes every namespace.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) shared_namespaces: Vec<String>,
     /// A replication with exactly these values follows the check, so those of earlier runs do not count.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) replaces_stored: bool,
 }
 
@@ -460,7 +380,6 @@ impl PolicyFlags {
 
 /// `None` stands for the default. Rates are per second.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
 pub(crate) struct ReplicateSettings {
     /// Globs for full topic names. They replace the request's topics.
     pub(crate) patterns: Globs,
@@ -476,7 +395,6 @@ pub(crate) struct ReplicateSettings {
     pub(crate) map: Renames,
     /// Globs for subscription names.
     pub(crate) subscriptions: Vec<String>,
-    #[serde(flatten)]
     pub(crate) policies: PolicyFlags,
 }
 
@@ -527,7 +445,6 @@ pub(crate) struct SessionRequest {
     pub(crate) counter: u64,
     pub(crate) incarnation: u64,
     pub(crate) revision: u64,
-    #[serde(default, skip_serializing_if = "Properties::is_empty")]
     pub(crate) failback: Properties,
 }
 
@@ -536,7 +453,6 @@ pub(crate) struct SessionRequest {
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum LedgerRequest {
     List,
-    #[serde(rename = "record")]
     Metadata {
         ledger: u64,
     },
@@ -550,8 +466,6 @@ pub(crate) enum LedgerRequest {
     /// The entries follow as data frames.
     Write {
         quorums: Option<Quorums>,
-        /// Since version 3.
-        #[serde(default)]
         digest: Digest,
         password: Option<Secret>,
     },
@@ -562,7 +476,6 @@ pub(crate) enum LedgerRequest {
         ledger: u64,
         password: Option<Secret>,
         /// Bookies that kept their data although their cookie is new.
-        #[serde(default)]
         intact: Vec<String>,
         consent: Consent,
     },
@@ -582,7 +495,6 @@ pub(crate) enum Start {
         entry: u64,
     },
     /// After an entry that may have been deleted since.
-    #[serde(rename = "behind")]
     After {
         ledger: u64,
         entry: u64,
@@ -596,7 +508,6 @@ pub(crate) enum Until {
     /// At the topic's current end.
     End,
     /// When the client stops it: `--follow`.
-    #[serde(rename = "told")]
     Stopped,
 }
 
@@ -665,7 +576,6 @@ pub(crate) enum Purpose {
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Reply {
     /// The first reply, unless the request is refused.
-    #[serde(rename = "taken")]
     Accepted,
     Progress(Value),
     Done(Value),
@@ -733,7 +643,6 @@ pub(crate) struct Retained {
     pub(crate) seconds: Option<u64>,
     pub(crate) bytes: Option<u64>,
     /// The topic has none of its own, so this is the default of the process that owns the region.
-    #[serde(default)]
     pub(crate) default: bool,
     /// Whether it was changed.
     pub(crate) done: bool,

@@ -35,8 +35,6 @@ use crate::config::{self, Location};
 
 /// Three commits of a bookie. A directory has no round trip to cover, so more would only use memory.
 const DIRECTORY_WINDOW_BYTES: u64 = 24 << 20;
-/// How the released owners refuse a command that they do not have.
-const UNKNOWN: [&str; 2] = ["invalid request", "the request has version"];
 
 /// A remote, and the region that this process may have opened for it.
 pub(crate) struct Target<T = Remote> {
@@ -396,15 +394,9 @@ impl RemoteProducer for RemoteRegion {
             }
             Route::Socket(stream) => {
                 let topics = topics.iter().map(ToString::to_string).collect();
-                match self
-                    .ask(stream, Command::Watermarks { cluster: cluster.to_string(), topics })
-                    .await
-                {
-                    Err(error) if is_unknown(&error) => Ok(None),
-                    listed => {
-                        listed.map_err(|error| OpenError::Unreachable(error.to_string().into()))
-                    }
-                }
+                let command = Command::Watermarks { cluster: cluster.to_string(), topics };
+                let listed = self.ask(stream, command).await;
+                listed.map_err(|error| OpenError::Unreachable(error.to_string().into()))
             }
         }
     }
@@ -468,20 +460,6 @@ impl SubscriptionStore for RemoteRegion {
         }
     }
 
-    async fn store_indirect(
-        &self,
-        topic: &str,
-        positions: SubscriptionPositions,
-    ) -> Result<(), Error> {
-        match self.verified_route().await.map_err(other)? {
-            Route::InProcess(region) => region.store_indirect(topic, positions).await,
-            Route::Socket(stream) => {
-                let command = Command::StoreIndirect { topic: topic.into(), positions };
-                self.ask::<String>(stream, command).await.map(drop)
-            }
-        }
-    }
-
     async fn store_schemas(&self, topic: &str, history: SchemaHistory) -> Result<(), Error> {
         match self.verified_route().await.map_err(other)? {
             Route::InProcess(region) => region.store_schemas(topic, history).await,
@@ -505,10 +483,7 @@ impl SubscriptionStore for RemoteRegion {
         match self.verified_route().await.map_err(other)? {
             Route::InProcess(region) => region.update_runs(update).await,
             Route::Socket(stream) => {
-                match self.ask::<bool>(stream, Command::UpdateRuns(update)).await {
-                    Err(error) if is_unknown(&error) => Err(Error::other(RunUpdate::UNSUPPORTED)),
-                    updated => updated.map(drop),
-                }
+                self.ask::<bool>(stream, Command::UpdateRuns(update)).await.map(drop)
             }
         }
     }
@@ -521,10 +496,6 @@ impl SubscriptionStore for RemoteRegion {
             }
         }
     }
-}
-
-fn is_unknown(error: &Error) -> bool {
-    UNKNOWN.iter().any(|it| error.to_string().starts_with(it))
 }
 
 fn other(failure: Failure) -> Error {

@@ -108,34 +108,41 @@ pub(super) fn report(report: impl Serialize) -> Value {
 fn parse(line: &[u8]) -> Result<Command, Failure> {
     let invalid = |error: serde_json::Error| Failure::failed(format!("invalid request: {error}"));
     let Versioned { georepl } = serde_json::from_slice(line).map_err(invalid)?;
-    if georepl > VERSION {
-        return Err(Failure::failed(format!(
-            "the request has protocol version {georepl}, but the owner process supports only up to \
-             version {VERSION}; restart it with the newer program"
-        )));
+    if georepl != VERSION {
+        return Err(other_version(georepl));
     }
     Ok(serde_json::from_slice::<Request>(line).map_err(invalid)?.command)
 }
 
+/// The client may be a daemon too, which replicates to this region.
+fn other_version(version: u64) -> Failure {
+    let (process, release) = (std::process::id(), env!("CARGO_PKG_VERSION"));
+    let remedy = if version > VERSION {
+        "restart the daemon or command that owns the region with the newer program".to_owned()
+    } else {
+        format!("use georepl {release} here too, and restart the daemon if this is one")
+    };
+    Failure::failed(format!(
+        "the request has control protocol version {version}, but the region's owner (process {process}, \
+         georepl {release}) has version {VERSION}; {remedy}"
+    ))
+}
+
 #[cfg(test)]
 mod tests {
-    use super::super::protocol::{Digest, LedgerRequest};
     use super::*;
 
     #[test]
-    fn requests_of_older_programs_are_parsed_and_those_of_newer_ones_refused() {
-        let write = |version: u64, more: &str| {
-            let command =
-                format!(r#"{{"ledger":{{"write":{{"quorums":null,"password":null{more}}}}}}}"#);
-            parse(format!(r#"{{"georepl":{version},"command":{command}}}"#).as_bytes())
-        };
-        let digest = |command| match command {
-            Command::Ledger(LedgerRequest::Write { digest, .. }) => digest,
-            other => panic!("{other:?}"),
-        };
-        assert_eq!(write(2, "").map(digest), Ok(Digest::Crc32c));
-        assert_eq!(write(VERSION, r#","digest":"hmac""#).map(digest), Ok(Digest::Hmac));
-        let refused = write(VERSION + 1, "").map(digest).unwrap_err();
-        assert!(refused.message.contains("with the newer program"), "{refused}");
+    fn only_requests_of_this_version_are_parsed() {
+        let topics =
+            |version| parse(format!(r#"{{"georepl":{version},"command":"topics"}}"#).as_bytes());
+        assert!(matches!(topics(VERSION), Ok(Command::Topics)));
+        for (version, remedy) in [(VERSION - 1, "here too"), (VERSION + 1, "the newer program")] {
+            let Failure { message, .. } = topics(version).unwrap_err();
+            assert!(
+                message.contains("restart the daemon") && message.contains(remedy),
+                "{message}"
+            );
+        }
     }
 }

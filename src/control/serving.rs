@@ -61,7 +61,7 @@ pub(crate) async fn become_owner(
     }
 }
 
-/// Whether the owner will release the region. An older version refuses the request.
+/// Whether the owner will release the region.
 async fn request_handover(location: &Location) -> bool {
     let Ok(Some(stream)) = socket::connect(&location.socket_directory()).await else {
         return false;

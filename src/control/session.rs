@@ -37,14 +37,14 @@ use crate::config::Location;
 enum Handshake {
     Open {
         watermark: Option<WireWatermark>,
-        #[serde(default, skip_serializing_if = "Properties::is_empty")]
         failback: Properties,
     },
     Unreachable {
         message: String,
-        /// The remote responds, but its topic accepts no writes.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        not_writable: bool,
+    },
+    /// The remote responds, but its topic accepts no writes.
+    NotWritable {
+        message: String,
     },
     Terminated {
         message: String,
@@ -56,12 +56,11 @@ enum Handshake {
     LaterIncarnation {
         newest: u64,
         /// Incarnation, ledger and entry.
-        #[serde(default)]
-        holds: Option<(u64, u64, u64)>,
+        watermark: Option<(u64, u64, u64)>,
     },
     LaterRevision {
         newest: u64,
-        holds: Option<(u64, u64)>,
+        watermark: Option<(u64, u64)>,
     },
 }
 
@@ -77,7 +76,7 @@ struct WireWatermark {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 enum Response {
-    Answers(Vec<WireReceipt>),
+    Receipts(Vec<WireReceipt>),
     NotWritable(String),
 }
 
@@ -145,8 +144,8 @@ pub(super) async fn serve(
             },
             event = events.recv() => match event {
                 Some(SessionEvent::Receipts(receipts)) => {
-                    let answers = receipts.into_iter().map(WireReceipt::from).collect();
-                    outbox.send(&Response::Answers(answers)).await?;
+                    let receipts = receipts.into_iter().map(WireReceipt::from).collect();
+                    outbox.send(&Response::Receipts(receipts)).await?;
                 }
                 Some(SessionEvent::NotWritable(message)) => {
                     let response = Response::NotWritable(message.to_string());
@@ -205,26 +204,24 @@ pub(super) async fn open(
             events.set_failback_response(failback);
             watermark
         }
-        Handshake::Unreachable { message, not_writable } => {
-            let error = if not_writable { OpenError::NotWritable } else { OpenError::Unreachable };
-            return Err(error(message.into()));
-        }
+        Handshake::Unreachable { message } => return Err(OpenError::Unreachable(message.into())),
+        Handshake::NotWritable { message } => return Err(OpenError::NotWritable(message.into())),
         Handshake::Terminated { message } => return Err(OpenError::Terminated(message.into())),
         Handshake::LaterOwner { owner, counter } => {
             let newest = SessionId { owner, counter };
             return Err(OpenError::LaterOwner { asked: opening.session, newest });
         }
-        Handshake::LaterIncarnation { newest, holds } => {
+        Handshake::LaterIncarnation { newest, watermark } => {
             let (asked, newest) = (opening.incarnation, Incarnation(newest));
-            let watermark = holds.map(|(incarnation, ledger, entry)| Published {
+            let watermark = watermark.map(|(incarnation, ledger, entry)| Published {
                 incarnation,
                 position: position(ledger, entry),
             });
             return Err(OpenError::LaterIncarnation { asked, newest, watermark });
         }
-        Handshake::LaterRevision { newest, holds } => {
+        Handshake::LaterRevision { newest, watermark } => {
             let (asked, newest) = (opening.revision, Revision(newest));
-            let watermark = holds.map(|(ledger, entry)| position(ledger, entry));
+            let watermark = watermark.map(|(ledger, entry)| position(ledger, entry));
             return Err(OpenError::LaterRevision { asked, newest, watermark });
         }
     };
@@ -300,9 +297,9 @@ async fn pump(
         loop {
             match inbox.next().await {
                 Ok(Some(Frame::Json(message))) => match framing::parse(&message) {
-                    Ok(Response::Answers(answers)) if answers.is_empty() => events.progress(),
-                    Ok(Response::Answers(answers)) => {
-                        events.receipts(answers.into_iter().map(Receipt::from).collect());
+                    Ok(Response::Receipts(receipts)) if receipts.is_empty() => events.progress(),
+                    Ok(Response::Receipts(receipts)) => {
+                        events.receipts(receipts.into_iter().map(Receipt::from).collect());
                     }
                     Ok(Response::NotWritable(message)) => events.not_writable(message),
                     Err(_) => return closing_reason(&message),
@@ -327,24 +324,22 @@ fn closing_reason(message: &[u8]) -> String {
 }
 
 fn refused(error: OpenError) -> Handshake {
-    let not_writable = matches!(error, OpenError::NotWritable(_));
     match error {
-        OpenError::Unreachable(message) | OpenError::NotWritable(message) => {
-            Handshake::Unreachable { message: message.to_string(), not_writable }
-        }
+        OpenError::Unreachable(message) => Handshake::Unreachable { message: message.to_string() },
+        OpenError::NotWritable(message) => Handshake::NotWritable { message: message.to_string() },
         OpenError::Terminated(message) => Handshake::Terminated { message: message.to_string() },
         OpenError::LaterOwner { newest: SessionId { owner, counter }, .. } => {
             Handshake::LaterOwner { owner, counter }
         }
         OpenError::LaterIncarnation { newest, watermark, .. } => Handshake::LaterIncarnation {
             newest: newest.0,
-            holds: watermark.map(|Published { incarnation, position: at }| {
+            watermark: watermark.map(|Published { incarnation, position: at }| {
                 (incarnation, at.ledger.get(), at.entry.get())
             }),
         },
         OpenError::LaterRevision { newest, watermark, .. } => Handshake::LaterRevision {
             newest: newest.0,
-            holds: watermark.map(|at| (at.ledger.get(), at.entry.get())),
+            watermark: watermark.map(|at| (at.ledger.get(), at.entry.get())),
         },
     }
 }

@@ -45,7 +45,7 @@ pub struct Cause {
     /// A name such as a reason of `why`, or an aspect of `check`.
     pub kind: String,
     /// Findings of one kind and variant differ only in their figures. `None` if only the detail is
-    /// known, as of an error from a broker or an older process.
+    /// known, as of an error from a broker.
     pub variant: Option<String>,
 }
 
@@ -98,7 +98,7 @@ impl Finding {
         self
     }
 
-    /// The detail and the remedies as one line, for the released fields that are text.
+    /// The detail and the remedies as one line, for the fields of a report that are text.
     pub fn text(&self, source: Option<&str>) -> String {
         self.text_in(&Scope::of_source(source))
     }

@@ -60,9 +60,6 @@ pub enum Remedy {
     Clear,
     Remove,
     RemoveIfDrained,
-    /// A newer process has sent it.
-    #[serde(untagged)]
-    Unknown {},
 }
 
 /// The start of a topic's name at the source, and at the remote.
@@ -191,7 +188,6 @@ impl Target<'_> {
                 )
             }
             Remedy::RemoveIfDrained => format!("to delete the cursor for {remote}"),
-            Remedy::Unknown {} => "for a remedy that only the owner's newer release knows".into(),
         }
     }
 
@@ -259,7 +255,6 @@ impl Target<'_> {
             Remedy::Clear => for_each(&["clear"], &["--yes"]),
             Remedy::Remove => for_all(&["remote", "remove", remote], &["--yes"]),
             Remedy::RemoveIfDrained => for_all(&["remote", "remove", remote], &["--if-drained"]),
-            Remedy::Unknown {} => Some(vec![self.why(&["--json"])]),
         }
     }
 

@@ -76,13 +76,6 @@ fn command_selects_the_whole_group_and_nothing_else() {
 }
 
 #[test]
-fn remedy_of_a_newer_process_does_not_fail_the_report() {
-    let json = r#"{"remedies":[{"action":"resume"},{"action":"newer","at":1}]}"#;
-    let finding: Finding = serde_json::from_str(json).unwrap();
-    assert_eq!(finding.remedies, [Remedy::Resume, Remedy::Unknown {}]);
-}
-
-#[test]
 fn combined_finding_does_not_repeat_the_clauses_that_a_stop_has_quoted() {
     let stop = Finding::new("stopped", "it stopped: the remote lost data; fix that first");
     let loss = Finding::new("loss", "the remote lost data; 5 entries cannot be resent");

@@ -8,7 +8,7 @@ use georepl::Region;
 use georepl::replicator::EmbeddedTopics;
 use serde_json::{Value, json};
 
-use super::site::{Server, Site, assert_ok, eventually, inside, terminate};
+use super::site::{CONTROL_VERSION, Server, Site, assert_ok, eventually, inside, terminate};
 use super::{report, run, spawn, words};
 
 /// A word of the protocol, as it goes over the socket.
@@ -40,8 +40,8 @@ fn consumer_without_a_message_yet_goes_on_where_it_began_when_the_holder_ends_or
         let mut asked = String::new();
         BufReader::new(&stream).read_line(&mut asked).expect("it asks");
         assert!(asked.contains(r#""from":"latest""#), "{asked}");
-        let from = json!({ "behind": { "ledger": 0, "entry": 0 } });
-        let told = [json!("taken"), json!({ "progress": { "from": from, "wanted": null } })];
+        let from = json!({ "after": { "ledger": 0, "entry": 0 } });
+        let told = [json!("accepted"), json!({ "progress": { "from": from, "wanted": null } })];
         for told in told.iter().chain(&last_word) {
             (&stream).write_all(&word(told)).expect("it listens");
         }
@@ -64,15 +64,15 @@ fn holder_tells_a_consumer_where_it_began() {
     let begun = |from: Value, until: &str| {
         let topic = "persistent://public/default/orders";
         let consume = json!({ "topic": topic, "from": from, "count": null, "until": until });
-        let request = json!({ "georepl": 1, "command": { "consume": consume } });
+        let request = json!({ "georepl": CONTROL_VERSION, "command": { "consume": consume } });
         let mut stream = UnixStream::connect(site.file("socket")).expect("it serves");
         writeln!(stream, "{request}").expect("it reads");
-        assert_eq!(next_word(&mut stream), json!("taken"));
+        assert_eq!(next_word(&mut stream), json!("accepted"));
         next_word(&mut stream)["progress"].clone()
     };
-    let behind = json!({ "behind": { "ledger": 0, "entry": 1 } });
-    assert_eq!(begun(json!("latest"), "told"), json!({ "from": behind, "wanted": null }));
-    assert_eq!(begun(json!("latest"), "end"), json!({ "from": behind, "wanted": 0 }));
+    let after = json!({ "after": { "ledger": 0, "entry": 1 } });
+    assert_eq!(begun(json!("latest"), "stopped"), json!({ "from": after, "wanted": null }));
+    assert_eq!(begun(json!("latest"), "end"), json!({ "from": after, "wanted": 0 }));
     assert_eq!(begun(json!("earliest"), "end"), json!({ "from": "earliest", "wanted": 2 }));
 }
 
@@ -91,15 +91,17 @@ fn whoever_waits_for_a_long_look_is_told_how_far_it_has_come() {
         // None of its topics is open yet.
         let _server = Server::start(&site.west);
         let mut stream = UnixStream::connect(site.file("socket")).expect("it serves");
-        writeln!(stream, "{}", json!({ "georepl": 1, "command": command })).expect("it reads");
-        assert_eq!(next_word(&mut stream), json!("taken"));
+        writeln!(stream, "{}", json!({ "georepl": CONTROL_VERSION, "command": command }))
+            .expect("it reads");
+        assert_eq!(next_word(&mut stream), json!("accepted"));
         let word = next_word(&mut stream)["progress"].clone();
         move |name: &str| word[name].as_u64().unwrap_or_else(|| panic!("{name}: {word}"))
     };
     let check = first_word_of(json!({ "ledger": { "check": { "ledgers": [0] } } }));
     assert_eq!((check("checked"), check("of"), check("ledger")), (0, 1, 0));
     assert!((1..=3_000).contains(&check("entries")));
-    let [status, why] = ["status", "why"].map(|look| json!({ look: { "topics": [] } }));
+    let status = json!({ "status": { "topics": [], "standbys": [], "configured": [] } });
+    let why = json!({ "why": { "topics": [], "configured": [] } });
     for look in [status, why, json!("all-stats-internal")] {
         let word = first_word_of(look);
         assert!((1..=TOPICS).contains(&word("looked_at")));
@@ -108,6 +110,47 @@ fn whoever_waits_for_a_long_look_is_told_how_far_it_has_come() {
 }
 
 const TOPICS: u64 = 100;
+
+#[test]
+fn owner_refuses_older_and_newer_clients_before_it_changes_anything() {
+    let site = Site::new();
+    site.publish(&["one"]);
+    let _server = Server::start(&site.west);
+    let topic = "persistent://public/default/orders";
+    let delete = json!({ "delete-topic": { "topic": topic, "consent": "given" } });
+    let first_reply = |version: u64| {
+        let mut stream = UnixStream::connect(site.file("socket")).expect("the owner listens");
+        let request = json!({ "georepl": version, "command": delete });
+        writeln!(stream, "{request}").expect("the owner reads");
+        next_word(&mut stream)
+    };
+    for version in [4, CONTROL_VERSION - 1, CONTROL_VERSION + 1] {
+        let failure = &first_reply(version)["failed"];
+        let message = failure["message"].as_str().expect("a refusal");
+        assert_eq!(failure["exit"], "failed");
+        assert!(message.contains(&format!("version {version},")), "{message}");
+        assert!(message.contains("restart the daemon"), "{message}");
+        assert_eq!(Site::consumed(&site.west), ["one"]);
+    }
+    assert_eq!(first_reply(CONTROL_VERSION), "accepted");
+}
+
+#[test]
+fn client_reports_the_refusal_of_an_owner_of_another_version() {
+    let site = Site::new();
+    site.publish(&["one"]);
+    let owner = UnixListener::bind(site.file("socket")).expect("the region has no owner");
+    let client = spawn(&["status", "--region", &site.west], Stdio::null());
+    let (mut stream, _) = owner.accept().expect("the client connects");
+    let mut request = String::new();
+    BufReader::new(&stream).read_line(&mut request).expect("the client sends its request");
+    assert!(request.starts_with(&format!(r#"{{"georepl":{CONTROL_VERSION},"#)), "{request}");
+    let refusal = json!({ "failed": { "exit": "failed", "message": "restart the daemon" } });
+    stream.write_all(&word(&refusal)).expect("the client reads");
+    let output = client.wait_with_output().expect("the client exits");
+    assert_eq!(output.status.code(), Some(1));
+    assert_eq!(words(&output).1, "georepl: restart the daemon\n");
+}
 
 fn follow(site: &Site) -> Child {
     let args = ["replicate", "--from", &site.west, "--to", &site.east, "orders", "--follow"];
@@ -132,7 +175,7 @@ fn replication_counts_what_holders_that_have_ended_have_replicated_for_it() {
     for published in [100, 200] {
         let (mut stream, _) = holder.accept().expect("it looks for a holder");
         BufReader::new(&stream).read_line(&mut String::new()).expect("it asks");
-        for told in [json!("taken"), orders(1), orders(published), ended.clone()] {
+        for told in [json!("accepted"), orders(1), orders(published), ended.clone()] {
             stream.write_all(&word(&told)).expect("it listens");
         }
     }

@@ -11,7 +11,9 @@ use georepl::Region;
 use georepl::storage::Expected;
 use serde_json::Value;
 
-use super::site::{Publisher, Server, Site, assert_ok, eventually, inside, terminate};
+use super::site::{
+    CONTROL_VERSION, Publisher, Server, Site, assert_ok, eventually, inside, terminate,
+};
 use super::{assert_refused, file, report, run, run_with_input, spawn, words};
 
 #[test]
@@ -442,10 +444,10 @@ fn garbage_and_later_versions_on_the_socket_are_answered_and_end_there() {
     };
     assert!(answered(b"{\"georepl\":99,\"command\":{\"fly\":{}}}\n").contains("version 99"));
     assert!(answered(b"hello\n").contains("invalid request"));
-    assert!(answered(b"{\"georepl\":1,\"command\":{\"fly\":{}}}\n").contains("fly"));
-    let so_far = br#"{"topic":"a","messages":0,"bytes":0}"#;
-    let mut request =
-        [&br#"{"georepl":1,"command":{"publish":{"so_far":"#[..], so_far, b"}}}\n"].concat();
+    let line = |command: &str| format!("{{\"georepl\":{CONTROL_VERSION},\"command\":{command}}}\n");
+    assert!(answered(line(r#"{"fly":{}}"#).as_bytes()).contains("fly"));
+    let publish = r#"{"publish":{"so_far":{"topic":"a","messages":0,"bytes":0}}}"#;
+    let mut request = line(publish).into_bytes();
     request.extend(b"\xff\xff\xff\xff");
     assert!(answered(&request).contains("frame"));
     assert_ok(&site.on_west(&["status"]));

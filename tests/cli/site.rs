@@ -13,6 +13,9 @@ use tempfile::TempDir;
 
 use super::{report, run, run_with_input, spawn, words};
 
+/// For the tests that write requests to the control socket themselves.
+pub(super) const CONTROL_VERSION: u64 = 8;
+
 /// Two directories for regions that are not there yet.
 pub(crate) struct Site {
     _temporary: TempDir,

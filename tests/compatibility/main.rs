@@ -8,7 +8,6 @@ mod daemon;
 mod migration;
 mod peer;
 mod protobuf;
-mod socket;
 mod stored;
 
 use std::io::{BufRead, BufReader};

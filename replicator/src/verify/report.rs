@@ -37,7 +37,6 @@ pub struct Report {
     /// Whether some findings were only counted.
     pub findings_truncated: bool,
     /// The differences beside the entries, such as another partition count or a missing schema.
-    #[serde(default)]
     pub problems: Vec<String>,
 }
 

@@ -88,19 +88,14 @@ pub struct Cutover {
     /// True if each blocker is accepted, except in a rehearsal.
     pub go: bool,
     /// In a rehearsal or a run that waits: whether it has found nothing that stopping the applications will not cure.
-    #[serde(default)]
     pub ready: Option<bool>,
     /// In a run that waits: from when it last saw an application to the answer.
-    #[serde(default)]
     pub downtime_seconds: Option<f64>,
     /// As of `ready`.
-    #[serde(default)]
     pub estimate: Option<DowntimeEstimate>,
     /// Only the applications' absence suggests that they have stopped. Make sure of that before you move them.
-    #[serde(default)]
     pub stop_inferred: bool,
     /// As in the options.
-    #[serde(default)]
     pub consumers_only: bool,
     /// Whether nothing was changed.
     pub dry_run: bool,
@@ -117,7 +112,6 @@ pub struct Cutover {
     /// The policies that this run has copied, and those that differ.
     pub policies: Vec<PolicyFinding>,
     /// Risks that concern no selected topic, and do not prevent GO.
-    #[serde(default)]
     pub warnings: Vec<String>,
     /// Those of the warnings whose only cause is that the role cannot see something, each with what that is.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -162,16 +156,12 @@ pub struct PartitionEvidence {
     /// The position up to which the replication has acknowledged it.
     pub replicated: Option<String>,
     /// The entries that the replication has not acknowledged.
-    #[serde(default)]
     pub in_flight: u64,
     /// Whether a healthy replication runs beside the cut-over.
-    #[serde(default)]
     pub replicating: bool,
     /// The producers that are connected to the source.
-    #[serde(default)]
     pub producers: usize,
     /// The consumers and readers that are connected to the source.
-    #[serde(default)]
     pub consumers: usize,
     /// The carried subscriptions.
     pub subscriptions: Vec<SubscriptionEvidence>,

@@ -15,7 +15,6 @@ pub struct FailoverReport {
     /// The publish time of the newest copy in any partition. The source's later messages are unknown.
     pub newest_copy_ms: Option<u64>,
     /// The partition whose newest copy is the oldest.
-    #[serde(default)]
     pub most_behind: Option<String>,
     pub partitions: Vec<FailoverPartition>,
     pub policies: Vec<PolicyFinding>,

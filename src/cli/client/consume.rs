@@ -45,7 +45,7 @@ pub(super) async fn run(
     output: &Output,
     interrupt: Interrupt,
 ) -> Result<Health, Failure> {
-    let mut printer = Printer::new(if output.json { Form::Json } else { Form::Line });
+    let mut printer = Printer::new(if output.json { Form::Message } else { Form::Payloads });
     let mut timeout = ATTACH_TIMEOUT;
     loop {
         printer.reset();
@@ -174,14 +174,6 @@ impl Printer {
                         self.is_trimmed = true;
                         say("warning: retention may have deleted messages before they were read");
                     }
-                    // An older owner sends only the payload.
-                    self.form = match (self.form, progress["stored"] == true) {
-                        (Form::Json, true) => Form::Message,
-                        (Form::Message, false) => Form::Json,
-                        (Form::Line, true) => Form::Payloads,
-                        (Form::Payloads, false) => Form::Line,
-                        (form, _) => form,
-                    };
                     Ok(())
                 }
                 Response::Done(report) => {
@@ -205,7 +197,7 @@ impl Printer {
 
     /// The request for the rest of the original range. `None` if `latest` was not resolved yet.
     fn remainder(&self, request: ConsumeRequest) -> Option<ConsumeRequest> {
-        let ConsumeRequest { topic, from, count, until, stored } = request;
+        let ConsumeRequest { topic, from, count, until } = request;
         let from = match (self.last, from) {
             (Some(last), _) => Start::after(last),
             (None, from) => match self.start.unwrap_or(from) {
@@ -216,7 +208,7 @@ impl Printer {
         let wanted = self.wanted.filter(|_| until == Until::End);
         let count = wanted.into_iter().chain(count).min();
         let count = count.map(|count| count.saturating_sub(self.entries));
-        Some(ConsumeRequest { topic, from, count, until, stored })
+        Some(ConsumeRequest { topic, from, count, until })
     }
 }
 

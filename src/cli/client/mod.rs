@@ -48,7 +48,7 @@ pub(crate) async fn run(command: RegionCommand, interrupt: Interrupt) -> Result<
             publish::run(&at.region, topic, Input::open(&input, text)?, &output, interrupt).await
         }
         On::Consume { at, topic, from, follow, count, output } => {
-            let request = ConsumeRequest { topic, from, count, until: until(follow), stored: true };
+            let request = ConsumeRequest { topic, from, count, until: until(follow) };
             consume::run(&at.region, request, &output, interrupt).await
         }
         On::Serve { at, listen } => serve::run(&at.region, &listen, interrupt).await,

@@ -75,7 +75,7 @@ fn recopied(out: &mut dyn Write, report: &RemoteChange) -> io::Result<Health> {
 }
 
 fn resent(out: &mut dyn Write, report: &RemoteChange) -> io::Result<Health> {
-    let RemoteChange { remote, done, changed, unchanged, backlog, lost, holes, .. } = report;
+    let RemoteChange { remote, done, changed, unchanged, backlog, holes, .. } = report;
     let will = if *done { "will" } else { "would" };
     let (entries, topics) = (counted(*backlog, "entry"), counted(changed.len(), "topic"));
     if !changed.is_empty() {
@@ -84,13 +84,6 @@ fn resent(out: &mut dyn Write, report: &RemoteChange) -> io::Result<Health> {
     }
     if !unchanged.is_empty() {
         writeln!(out, "{remote} has lost nothing of {}", counted(unchanged.len(), "topic"))?;
-    }
-    // An owner of an earlier release does not name the topics.
-    if *lost > 0 && holes.is_empty() {
-        writeln!(
-            out,
-            "{remote} may also lack an unknown number of entries that the source has deleted"
-        )?;
     }
     by_topic(out, if *done { "keeps a hole" } else { "would keep a hole" }, holes)?;
     by_topic(out, "not selected", &report.unselected)?;

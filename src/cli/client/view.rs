@@ -187,8 +187,7 @@ mod tests {
             | Remedy::UnsubscribeAtRemote { .. } => Remedy::Clear,
             Remedy::Clear => Remedy::Remove,
             Remedy::Remove => Remedy::RemoveIfDrained,
-            Remedy::RemoveIfDrained => Remedy::Unknown {},
-            Remedy::Unknown {} => return None,
+            Remedy::RemoveIfDrained => return None,
         })
     }
 

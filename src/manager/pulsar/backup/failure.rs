@@ -1,15 +1,13 @@
 //! The wording of a backup's failures.
 //!
-//! They cross the control socket and an embedder's store as text, also from older releases. The
-//! message contains the failure's wording, so that wording must not change.
+//! They cross the control socket as text, so each message contains its failure's wording.
 
 use std::fmt;
 
 use crate::error::{Cause, Error, StoreFailure};
 
 impl StoreFailure {
-    const ALL: [Self; 5] =
-        [Self::Repeats, Self::NameTaken, Self::SecondBackup, Self::Trimmed, Self::NoRunRecords];
+    const ALL: [Self; 4] = [Self::Repeats, Self::NameTaken, Self::SecondBackup, Self::Trimmed];
 
     pub(crate) const fn wording(self) -> &'static str {
         match self {
@@ -26,10 +24,6 @@ impl StoreFailure {
                  into a new directory"
             }
             Self::Trimmed => "the backup's retention has deleted",
-            Self::NoRunRecords => {
-                "the process that owns the remote's directory is too old to record a run, so a \
-                 restore may not notice an interruption; restart it with this program"
-            }
         }
     }
 
@@ -51,7 +45,7 @@ impl StoreFailure {
             Self::Repeats | Self::NameTaken | Self::SecondBackup => {
                 Some(Error::invalid(error).with_cause(Cause::BackupRefused))
             }
-            Self::Trimmed | Self::NoRunRecords => None,
+            Self::Trimmed => None,
         }
     }
 }
@@ -68,9 +62,7 @@ mod tests {
 
     #[test]
     fn each_failure_is_recognised_in_a_message_that_has_crossed_a_socket() {
-        for (failure, is_refusal) in
-            StoreFailure::ALL.into_iter().zip([true, true, true, false, false])
-        {
+        for (failure, is_refusal) in StoreFailure::ALL.into_iter().zip([true, true, true, false]) {
             let received = Error::other(format!("region backup: {failure}."));
             assert_eq!(StoreFailure::of(&received), Some(failure));
             assert_eq!(StoreFailure::of(&failure.error("reworded".into())), Some(failure));

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::completeness::LastRun;
 use crate::error::Error;
-use crate::error::StoreFailure::{NoRunRecords, SecondBackup};
+use crate::error::StoreFailure::SecondBackup;
 use crate::region::Region;
 use crate::source::pulsar::place_of;
 
@@ -135,9 +135,6 @@ impl State {
 }
 
 impl RunUpdate {
-    /// The error of a store that cannot record runs. The run continues, and warns.
-    pub const UNSUPPORTED: &str = NoRunRecords.wording();
-
     pub(super) async fn apply(self, region: &Region) -> Result<(), Error> {
         let Self { cluster, topics, step } = &self;
         let apply = |topic: String| async move {

@@ -44,44 +44,17 @@ pub trait SubscriptionStore: Send + Sync {
         positions: SubscriptionPositions,
     ) -> Result<(), Error>;
 
-    /// Stores a failed run's record, or another backup's positions. By default the record is left out,
-    /// because it would replace the stored positions.
-    #[doc(hidden)]
-    async fn store_indirect(
-        &self,
-        topic: &str,
-        positions: SubscriptionPositions,
-    ) -> Result<(), Error> {
-        if positions.is_unread() {
-            return Ok(());
-        }
-        self.store_subscriptions(topic, positions).await
-    }
-
-    /// Stores the schemas that the topic lacks, in order. Without it, a backup has only those that
-    /// its messages use.
-    #[doc(hidden)]
-    async fn store_schemas(&self, _topic: &str, _history: SchemaHistory) -> Result<(), Error> {
-        Ok(())
-    }
+    /// Stores the schemas that the topic lacks, in order.
+    async fn store_schemas(&self, topic: &str, history: SchemaHistory) -> Result<(), Error>;
 
     /// Replaces the policies of one namespace, topic or partition.
-    #[doc(hidden)]
-    async fn store_policies(&self, _record: PolicyRecord) -> Result<(), Error> {
-        Err(Error::invalid("this kind of backup takes no policies"))
-    }
+    async fn store_policies(&self, record: PolicyRecord) -> Result<(), Error>;
 
-    /// Records how far a run has got. Without it, a restore does not notice every interruption.
-    #[doc(hidden)]
-    async fn update_runs(&self, _update: RunUpdate) -> Result<(), Error> {
-        Ok(())
-    }
+    /// Records how far a run has got, so that a restore notices an interruption.
+    async fn update_runs(&self, update: RunUpdate) -> Result<(), Error>;
 
     /// Whether the topic is known never to have had an entry.
-    #[doc(hidden)]
-    async fn is_unused(&self, _topic: &str) -> Result<bool, Error> {
-        Ok(false)
-    }
+    async fn is_unused(&self, topic: &str) -> Result<bool, Error>;
 }
 
 /// A topic's schemas in Pulsar's encoding, oldest first.
@@ -167,14 +140,6 @@ impl SubscriptionStore for Region {
             }
         }
         update.apply(self).await
-    }
-
-    async fn store_indirect(
-        &self,
-        topic: &str,
-        positions: SubscriptionPositions,
-    ) -> Result<(), Error> {
-        self.store_subscriptions(topic, positions).await
     }
 
     async fn store_schemas(&self, topic: &str, history: SchemaHistory) -> Result<(), Error> {

@@ -188,7 +188,10 @@ impl<'a> BackupCopy<'a> {
     ) -> Result<(), Error> {
         let there = self.job.remote_topic();
         for positions in all {
-            self.log.store.store_indirect(&there, positions.relayed(backup, end).await).await?;
+            self.log
+                .store
+                .store_subscriptions(&there, positions.relayed(backup, end).await)
+                .await?;
         }
         Ok(())
     }

@@ -203,7 +203,7 @@ impl<'a> Backup<'a> {
         if !self.job.remote.carry.subscriptions.is_empty() {
             let unread = SubscriptionPositions::unread(self.source.name(), &cause);
             let positions = SubscriptionPositions { failed_in, is_empty, ..unread };
-            self.log.store.store_indirect(&there, positions).await?;
+            self.log.store.store_subscriptions(&there, positions).await?;
         } else if !(is_replaced && is_empty) {
             self.log.record(Step::Failed(cause.into(), failed_in.filter(|_| is_replaced))).await?;
         }

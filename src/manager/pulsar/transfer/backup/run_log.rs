@@ -73,10 +73,6 @@ impl<'a> RunLog<'a> {
         let update = RunUpdate { cluster: self.job.source.name().to_string(), topics, step };
         match self.store.update_runs(update).await {
             Ok(()) => Ok(()),
-            Err(error) if StoreFailure::of(&error) == Some(StoreFailure::NoRunRecords) => {
-                self.job.replication.add_notice(RunUpdate::UNSUPPORTED);
-                Ok(())
-            }
             Err(error) if let Some(refusal) = StoreFailure::refusal(&error) => Err(refusal),
             Err(error) => Err(error.context("cannot record the run in the region")),
         }
