@@ -56,11 +56,4 @@ impl Region {
         self.update_json(AGREED, insert).await?;
         self.update_json(WITH_LOSS, |all: &mut Addresses| drop(all.remove(remote))).await.map(drop)
     }
-
-    /// How many of the remote's losses version 0.1.3 has counted. Later versions count none.
-    #[doc(hidden)]
-    pub async fn losses_of(&self, remote: &str) -> Result<u64, Arc<str>> {
-        let (counts, _) = self.read_json::<BTreeMap<String, u64>>("remote-losses").await?;
-        Ok(counts.get(remote).copied().unwrap_or(0))
-    }
 }

@@ -29,14 +29,6 @@ pub(crate) fn follows_trimmed(first: &Frame) -> bool {
     has_predecessors(first) || first.facts().is_ok_and(|facts| facts.origin_tag().follows_trimmed)
 }
 
-impl Facts<'_> {
-    /// A copy's position in the cluster that it was published to, if that is known.
-    #[doc(hidden)]
-    pub fn origin_position(&self) -> Option<Position> {
-        Id::of(self).map(|id| id.position)
-    }
-}
-
 impl Id {
     /// Of a stored copy. `None` if it was relayed by a version that did not record it.
     pub(crate) fn of(facts: &Facts<'_>) -> Option<Self> {
