@@ -91,7 +91,7 @@ pub use region::{
     RegionBuilder, ReplicaHealth, SetQuorumsError, TopicReader,
 };
 
-// Public for the other crates, the tests and released programs, but not in the reference.
+// Public for the other crates and the tests, but not in the reference.
 #[doc(hidden)]
 pub use region::{
     FailedBookie, Memory, Misplaced, MoveBookieError, MovedBookie, RenewRegionBookieError,

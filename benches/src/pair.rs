@@ -173,7 +173,7 @@ async fn round(
         east.topic(&name).await.map_err(|error| error.to_string())?;
         let cursor = ManagedCursor::open(topic.ledger(), "pulsar.repl.east", StartAt::Earliest);
         let config = replicator_config(name, case.window_entries);
-        let replicator = Replicator::new(config, cursor.await?, remote.clone()).await?;
+        let replicator = Replicator::builder(config).build(cursor.await?, remote.clone()).await?;
         lanes.push((topic, replicator));
     }
     let frames = composed(payloads);

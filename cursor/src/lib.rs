@@ -116,7 +116,7 @@ pub use position::{Offset, Position, StartAt};
 pub use progress::{KEPT_MAX, Kept, Loss, Progress, Published};
 pub use records::RecordError;
 
-// Public for the other crates, the tests and released programs, but not in the reference.
+// Public for the other crates and the tests, but not in the reference.
 #[doc(hidden)]
 pub use chain::{Chain, LedgerInfo, LedgerState, Located, Segment};
 #[cfg(feature = "io")]

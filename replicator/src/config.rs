@@ -5,7 +5,6 @@ use std::sync::Arc;
 use georepl_storage::Advice;
 
 use crate::change::Poison;
-use crate::filter::MarkerHook;
 use crate::limits::{Limits, LimitsError};
 
 /// The names and limits of one replicator.
@@ -21,9 +20,6 @@ pub struct ReplicatorConfig {
     pub limits: Limits,
     /// The policy for an entry that cannot be published. Default: it blocks the topic.
     pub poison: Poison,
-    /// Who hears of the markers that came from the remote. Default: nobody.
-    #[doc(hidden)]
-    pub markers: Option<Arc<dyn MarkerHook>>,
 }
 
 /// An invalid [`ReplicatorConfig`].
@@ -70,7 +66,6 @@ impl ReplicatorConfig {
             topic: topic.into(),
             limits: Limits::default(),
             poison: Poison::default(),
-            markers: None,
         }
     }
 

@@ -17,17 +17,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use georepl_cursor::{
-    Entry, ManagedCursor, MarkDeleteRefused, Offset, PersistError, Position, ReadFailed, ReadId,
-    ReadLimits, ReadOutcome, ReadRefused, ReadSink, ReadStart, Rewound,
+    Entry, MarkDeleteRefused, Offset, Position, ReadFailed, ReadId, ReadLimits, ReadOutcome,
+    ReadRefused, ReadSink, ReadStart, Rewound,
 };
-use georepl_storage::{Advice, Clock, Mailbox, MetadataError, Time};
+use georepl_storage::{Advice, Clock, Mailbox, Time};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 
 use crate::change::{Change, Command, CommandRefused};
-use crate::config::{ConfigError, ReplicatorConfig};
-use crate::failback::{History, Record, Resync, Route, Selection};
-use crate::filter::{PassReason, Verdict, decide, marker_from};
+use crate::config::ReplicatorConfig;
+use crate::failback::{History, Resync, Route, Selection};
+use crate::filter::{PassReason, Verdict, decide};
 use crate::machine::{Accounting, Held, Input, Machine, State, Stop};
 use crate::message::{Frame, FrameError, Splicer};
 use crate::metrics::ReplicationMetrics;
@@ -45,31 +45,6 @@ use link::Link;
 use look_ahead::LookAhead;
 
 const NEW_LOG: &str = "a restore has begun to refill this topic";
-
-/// Why a replicator could not be made.
-#[derive(Debug, thiserror::Error)]
-pub enum NewReplicatorError {
-    /// A name or a bound is wrong.
-    #[error(transparent)]
-    Config(#[from] ConfigError),
-    /// The cursor could not be taken over.
-    #[error("cannot take ownership of the cursor: {0}")]
-    Ownership(#[from] MetadataError),
-    /// That entries are about to be sent could not be stored with the cursor.
-    #[error(transparent)]
-    Persist(#[from] PersistError),
-}
-
-impl NewReplicatorError {
-    /// What to do about it.
-    pub const fn advice(&self) -> Advice {
-        match self {
-            Self::Config(error) => error.advice(),
-            Self::Ownership(error) => error.advice(),
-            Self::Persist(error) => error.advice(),
-        }
-    }
-}
 
 /// The replicator stopped permanently before the topic was drained.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -166,26 +141,6 @@ enum Event {
 }
 
 impl Replicator {
-    /// A short form of [`Replicator::builder`] for a managed cursor. Prefer the builder, which takes
-    /// every source and setting, and describes the ownership rules.
-    ///
-    /// # Errors
-    /// [`NewReplicatorError`].
-    #[doc(hidden)]
-    pub async fn new(
-        config: ReplicatorConfig,
-        cursor: Arc<ManagedCursor>,
-        remote: Arc<dyn RemoteProducer>,
-    ) -> Result<Self, NewReplicatorError> {
-        config.validate()?;
-        let taken = cursor.take_ownership().await?;
-        let progress = cursor.progress();
-        if progress.incarnation == 0 || Record::of(&progress).forwards {
-            cursor.store_progress(|progress| Record::start(progress, 0, false)).await?;
-        }
-        Ok(Self::builder(config).spawn(cursor, taken, remote))
-    }
-
     /// Starts replicating. It has no effect if the replicator is running or has [stopped
     /// permanently](StopReason::may_restart).
     pub fn start(&self) {
@@ -544,12 +499,7 @@ impl Task {
     ) -> Result<Content<Prepared>, FrameError> {
         let frame = Frame::parse(stored)?;
         let facts = frame.facts()?;
-        let ReplicatorConfig { local_cluster, remote_cluster, markers, .. } = &self.shared.config;
-        if let Some(hook) = markers
-            && let Some(marker) = marker_from(&facts, remote_cluster)
-        {
-            hook.marker(position, marker, frame.payload());
-        }
+        let ReplicatorConfig { local_cluster, remote_cluster, .. } = &self.shared.config;
         let routing = &self.shared.routing;
         let route = selection.route(&facts, position, local_cluster, remote_cluster);
         let verdict = match route {

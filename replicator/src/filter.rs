@@ -1,8 +1,5 @@
 //! Which entries are for a remote.
 
-use std::fmt;
-
-use bytes::Bytes;
 use georepl_cursor::{Position, Progress};
 use georepl_storage::{EntryId, LedgerId};
 
@@ -21,26 +18,6 @@ pub enum PassReason {
     NotForThisRemote,
     /// It was published in a transaction that was aborted.
     AbortedTransaction,
-}
-
-impl PassReason {
-    /// All reasons, in order.
-    pub const ALL: [Self; 4] = [
-        Self::TransactionMarker,
-        Self::AlreadyReplicated,
-        Self::NotForThisRemote,
-        Self::AbortedTransaction,
-    ];
-
-    /// The reason's name in stats and metrics.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::TransactionMarker => "transaction_marker",
-            Self::AlreadyReplicated => "already_replicated",
-            Self::NotForThisRemote => "not_for_this_remote",
-            Self::AbortedTransaction => "aborted_transaction",
-        }
-    }
 }
 
 /// What is to be done with an entry.
@@ -172,22 +149,6 @@ impl Scope {
         let forwards = is_onward && (self.forward || self.predecessor.is_some_and(is_inherited));
         (forwards && facts.is_meant_for(remote)).then_some(Relay::Forward)
     }
-}
-
-/// Where a broker hears of the markers of replicated subscriptions that a remote has sent to a topic.
-pub trait MarkerHook: fmt::Debug + Send + Sync {
-    /// Takes the marker at `position` and its payload, before it is acknowledged.
-    ///
-    /// It is called by the replicator's task, which it must not keep waiting. A marker that is read again, after a rewind or a
-    /// restart, is told again.
-    fn marker(&self, position: Position, marker: Marker, payload: Bytes);
-}
-
-/// The marker that the replicator to `remote` hands to the hook. Every replicator of a topic reads every marker, so each
-/// takes those of its own remote only.
-pub fn marker_from(facts: &Facts<'_>, remote: &str) -> Option<Marker> {
-    let travels = |marker: &Marker| !matches!(marker, Marker::Snapshot | Marker::Transaction);
-    facts.marker().filter(travels).filter(|_| facts.replicated_from() == Some(remote))
 }
 
 #[cfg(test)]

@@ -173,14 +173,11 @@ pub use why::{
     Diagnosis, Reason, RewindReason, RewindReasons, StopReason, TransactionEnd, Wait, Wake, Why,
 };
 
-// Public for the other crates, the tests and released programs, but not in the reference.
+// Public for the other crates and the tests, but not in the reference.
 #[doc(hidden)]
 pub use change::{Change, Command};
-#[cfg(feature = "io")]
 #[doc(hidden)]
-pub use driver::NewReplicatorError;
-#[doc(hidden)]
-pub use filter::{MarkerHook, PassReason};
+pub use filter::PassReason;
 #[doc(hidden)]
 pub use machine::{Held, Input, Machine, MemoryDemand, Output, SendPermit, Stop};
 #[doc(hidden)]

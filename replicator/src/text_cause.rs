@@ -1,6 +1,6 @@
-//! The causes that reach their reader as text, because a released type or protocol has no code for them.
+//! The causes that reach their reader as text, because a type or the peer protocol has no code for them.
 //!
-//! A message includes the cause's wording. Other releases exchange some of these messages, so the
+//! A message includes the cause's wording. Peers exchange some of these messages, so the
 //! wording must not change. Add no cause that a type of ours could carry.
 //!
 //! | Cause | What has only text |
@@ -9,8 +9,6 @@
 //! | `SourceUnavailable` | `SchemaError` |
 //! | `NoRemoteTopic` | `CopyReader::differences` |
 //! | `TopicNotEmpty`, `BeingRestored` and both quotas | The refusals of a `RemoteProducer`, and the peer protocol |
-//!
-//! georepl does not search for the other three. Released programs may.
 
 use std::fmt;
 
@@ -20,14 +18,8 @@ use std::fmt;
 pub enum TextCause {
     /// The source's `#NAME` is not its cluster's, or not that of its earlier copies.
     WrongName,
-    /// The admin API has returned 401 without a reason.
-    NotLoggedIn,
     /// A request for the source's schemas may succeed later.
     SourceUnavailable,
-    /// The broker refuses a reader of the compacted history.
-    UnreadableHistory,
-    /// The remote's compatibility strategy refuses a schema.
-    IncompatibleSchema,
     /// A comparison has found no topic at the remote.
     NoRemoteTopic,
     /// A region refuses a restore.
@@ -45,17 +37,7 @@ impl TextCause {
     pub const fn wording(self) -> &'static str {
         match self {
             Self::WrongName => "trust-name=true",
-            Self::NotLoggedIn => {
-                "the token is missing, invalid or expired, or a client certificate needs an https URL"
-            }
             Self::SourceUnavailable => "the source is unavailable",
-            Self::UnreadableHistory => {
-                "the broker lets no client read the compacted history of a terminated topic that \
-                 has no ledger; select only the other topics, or give the history up with georepl clear"
-            }
-            Self::IncompatibleSchema => {
-                "after a breaking change, set the remote's schemaCompatibilityStrategy to ALWAYS_COMPATIBLE"
-            }
             Self::NoRemoteTopic => "the remote does not have the topic",
             Self::TopicNotEmpty => {
                 "a restore needs an empty topic, and this one has messages; delete it at the remote \
@@ -87,10 +69,7 @@ mod tests {
     fn message_has_only_the_cause_that_was_written_into_it() {
         let all = [
             WrongName,
-            NotLoggedIn,
             SourceUnavailable,
-            UnreadableHistory,
-            IncompatibleSchema,
             NoRemoteTopic,
             TopicNotEmpty,
             BeingRestored,

@@ -71,7 +71,7 @@ use crate::region::Region;
 use crate::source::TopicSource;
 use crate::source::region::lookup;
 
-// Public for the other crates, the tests and released programs, but not in the reference.
+// Public for the other crates and the tests, but not in the reference.
 #[doc(hidden)]
 pub use crate::source::region::search::resolve_position;
 pub use crate::source::{Arrival, CursorMove, Mode};
@@ -124,12 +124,6 @@ impl Admin {
     /// The region's manager.
     pub fn manager(&self) -> &Manager {
         &self.manager
-    }
-
-    /// The region, as [`Manager::region`] returns it. Prefer [`try_region`](Self::try_region),
-    /// which fails for another source.
-    pub fn region(&self) -> &Arc<Region> {
-        self.manager.region()
     }
 
     /// Refuses an operation that works only on a region.

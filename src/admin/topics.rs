@@ -227,7 +227,7 @@ impl Admin {
                         .await
                         .map_err(Error::other)?;
                 } else {
-                    region.delete_unopened_topic(topic).await.map_err(Error::other)?;
+                    region.delete_unopened(topic).await?;
                 }
                 #[cfg(feature = "pulsar")]
                 crate::manager::pulsar::Records::forget(region, topic).await?;

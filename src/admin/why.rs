@@ -282,7 +282,7 @@ mod tests {
         const TOPIC: &str = "persistent://public/default/orders";
         let new = |name| Arc::new(Region::builder().name(name).in_memory());
         let admin = Admin::new(Manager::new(new("west")));
-        let topic = admin.region().topic(TOPIC).await.unwrap();
+        let topic = admin.try_region().unwrap().topic(TOPIC).await.unwrap();
         let last = topic.ledger().append("one".into()).await.unwrap();
         let cursor =
             region::lookup::open_cursor(topic.ledger(), "east", StartAt::Earliest).await.unwrap();
@@ -292,8 +292,11 @@ mod tests {
             progress.loss = Some(Loss { left: None });
         };
         cursor.store_progress(lose).await.unwrap();
-        let lost =
-            region::replication(admin.region(), topic.ledger(), "east").await.loss.unwrap().detail;
+        let lost = region::replication(admin.try_region().unwrap(), topic.ledger(), "east")
+            .await
+            .loss
+            .unwrap()
+            .detail;
         assert!(lost.contains(&last.to_string()), "{lost}");
         let check = async |reason| {
             let statuses = admin.why(&[]).await.unwrap();

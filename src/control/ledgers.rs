@@ -34,7 +34,7 @@ impl LedgerServer {
     pub(super) fn of(admin: &Admin) -> Result<Self, Failure> {
         let region = admin.try_region()?;
         Ok(Self {
-            ledgers: admin.ledgers(),
+            ledgers: admin.ledgers()?,
             default_password: region.ledgers().password.clone(),
             default_sizes: region.quorums(),
         })

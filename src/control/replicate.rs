@@ -110,7 +110,7 @@ pub(super) async fn run(
     let rate =
         request.plan().tuning.rate.map(|rate| Limit::RemoteRate(remote.name().to_owned(), rate));
     let overrides = [budget, rate].map(|it| it.map(|it| owner.overrides.begin(manager, it)));
-    manager.set_selection_except(remote.name(), &selected.matching, &selected.except);
+    manager.set_selection(remote.name(), &selected.matching, &selected.except);
     let mut group = Group::new(manager, &remote, &request, selection);
     let start = async {
         // Listing the remote's topics would cost a run of a few named topics too much.

@@ -165,7 +165,7 @@ impl Division {
             self.manager.refresh().await;
         }
         let release = |topic: String| async move {
-            if let Err(error) = region.release_topic(&topic).await {
+            if let Err(error) = region.release(&topic).await {
                 tracing::warn!(topic, "the topic did not close cleanly for its handover: {error}");
             }
         };

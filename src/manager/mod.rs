@@ -44,7 +44,7 @@ pub(crate) mod watermarks;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 #[doc(no_inline)]
@@ -77,7 +77,7 @@ use crate::error::Error;
 use crate::finding::Standby;
 pub use crate::pattern::Pattern;
 
-// Public for the other crates, the tests and released programs, but not in the reference.
+// Public for the other crates and the tests, but not in the reference.
 #[doc(hidden)]
 pub use self::discovery::TopicWatch;
 #[cfg(feature = "pulsar")]
@@ -106,8 +106,6 @@ struct Inner {
     scan_interval: Arc<Mutex<Duration>>,
     /// It runs from the first `apply` until the shutdown.
     reconciler: Mutex<Option<Reconciler>>,
-    /// What [`Manager::region`] returns for another source.
-    placeholder: OnceLock<Arc<Region>>,
 }
 
 impl Manager {
@@ -126,15 +124,7 @@ impl Manager {
             context: Arc::new(Context::new(source)),
             scan_interval: Arc::new(Mutex::new(SCAN_INTERVAL)),
             reconciler: Mutex::default(),
-            placeholder: OnceLock::new(),
         }))
-    }
-
-    /// The source region. For another source it is an empty region in memory, with the cluster's
-    /// name, so prefer [`source_region`](Self::source_region).
-    pub fn region(&self) -> &Arc<Region> {
-        let empty = || Arc::new(Region::builder().name(&**self.name()).in_memory());
-        self.source().region().unwrap_or_else(|| self.0.placeholder.get_or_init(empty))
     }
 
     /// The source, if it is a region.

@@ -395,12 +395,6 @@ impl Region {
         topics(&*self.store).await
     }
 
-    /// [`open_existing`](Self::open_existing) with only the error's message.
-    #[doc(hidden)]
-    pub async fn existing_topic(&self, name: &str) -> Result<Option<EmbeddedTopic>, Arc<str>> {
-        self.open_existing(name).await.map_err(message)
-    }
-
     /// As [`open_topic`](Self::open_topic), but returns `None` instead of creating the topic.
     ///
     /// # Errors
@@ -458,14 +452,8 @@ impl Region {
     /// # Errors
     /// The storage fails, or another process owns the topic. Call it again.
     pub async fn delete_unopened(&self, name: &str) -> Result<(), Error> {
-        self.delete_unopened_topic(name).await.map_err(Error::other)
-    }
-
-    /// [`delete_unopened`](Self::delete_unopened) with only the error's message.
-    #[doc(hidden)]
-    pub async fn delete_unopened_topic(&self, name: &str) -> Result<(), Arc<str>> {
-        let mut place = self.topics.hold(name).await.map_err(message)?;
-        self.before_write().await?;
+        let mut place = self.topics.hold(name).await.map_err(Error::other)?;
+        self.before_write().await.map_err(Error::other)?;
         let (client, store, config) =
             (self.client.clone(), self.store(), self.settings.ledgers.clone());
         let (tenure, events, name) = (self.tenure.clone(), self.events.clone(), name.to_owned());
@@ -486,7 +474,7 @@ impl Region {
             tenure.release(&name).await;
             deleted.inspect(|()| events.deleted(&name))
         });
-        deleting.await.unwrap_or_else(|error| Err(message(error)))
+        deleting.await.map_err(Error::other)?.map_err(Error::other)
     }
 
     /// Stores a retention for an open topic, and deletes what has expired.

@@ -38,12 +38,6 @@ impl Region {
         self.view(name, OwnedElsewhere::Fail).await
     }
 
-    /// [`inspect`](Self::inspect) with only the error's message.
-    #[doc(hidden)]
-    pub async fn inspect_topic(&self, name: &str) -> Result<Option<ManagedLedger>, Arc<str>> {
-        self.inspect(name).await.map_err(message)
-    }
-
     /// As [`inspect`](Self::inspect), also if another process owns the topic. It has every acknowledged
     /// entry, for which it may wait about a second.
     ///

@@ -32,13 +32,7 @@ impl Region {
     }
 
     /// Keeps the matching topics from being trimmed for this time, by any process. A later call for the same patterns
-    /// and address replaces it.
-    #[doc(hidden)]
-    pub async fn hold_for(&self, wait: Wait<'_>, time: Duration) -> Result<(), Error> {
-        self.hold_except(wait, &[], time).await
-    }
-
-    /// As [`hold_for`](Self::hold_for), without the topics that these globs match.
+    /// and address replaces it. The topics that the globs of `except` match are not held.
     #[doc(hidden)]
     pub async fn hold_except(
         &self,

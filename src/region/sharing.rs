@@ -1,12 +1,10 @@
 //! Lets several processes divide the topics of a region on BookKeeper.
 
-use std::sync::Arc;
-
 use georepl_cursor::CloseError;
 
-use super::error::message;
 use super::handle::Region;
 use super::tenure::Tenure;
+use crate::error::Error;
 
 impl Region {
     /// The topics whose ownership lease this process holds. Empty unless the region is on BookKeeper.
@@ -22,14 +20,8 @@ impl Region {
     ///
     /// # Errors
     /// The topic did not close cleanly. Its next owner recovers it.
-    pub async fn release(&self, topic: &str) -> Result<(), crate::error::Error> {
-        self.release_topic(topic).await.map_err(crate::error::Error::other)
-    }
-
-    /// [`release`](Self::release) with only the error's message.
-    #[doc(hidden)]
-    pub async fn release_topic(&self, topic: &str) -> Result<(), Arc<str>> {
-        let mut place = self.topics.hold(topic).await.map_err(message)?;
+    pub async fn release(&self, topic: &str) -> Result<(), Error> {
+        let mut place = self.topics.hold(topic).await.map_err(Error::other)?;
         let (tenure, name) = (self.tenure.clone(), topic.to_owned());
         let releasing = tokio::spawn(async move {
             let Some(open) = place.clone() else { return Ok(()) };
@@ -39,8 +31,8 @@ impl Region {
                 *place = None;
             }
             tenure.release(&name).await;
-            closed.map_err(message)
+            closed.map_err(Error::other)
         });
-        releasing.await.unwrap_or_else(|error| Err(message(error)))
+        releasing.await.map_err(Error::other)?
     }
 }

@@ -80,7 +80,8 @@ async fn replication_goes_on_after_the_log_of_the_remote_failed() {
     let cursor = ManagedCursor::open(source.ledger(), "pulsar.repl.east", StartAt::Earliest);
     let remote = Arc::new(EmbeddedRemote::new(east.clone()));
     let config = ReplicatorConfig::new("west", "east", TOPIC);
-    let replicator = Replicator::new(config, cursor.await.unwrap(), remote).await.unwrap();
+    let replicator =
+        Replicator::builder(config).build(cursor.await.unwrap(), remote).await.unwrap();
     replicator.start();
     for n in 0..3 {
         source.publish(message(n)).await.unwrap();
@@ -199,7 +200,7 @@ async fn region_on_disk_has_after_reopening_what_was_acknowledged() {
     drop(east);
     let east = Region::open(&directory).await.unwrap();
     assert_eq!((&**east.name(), east.topics().await.unwrap()), ("east", vec![TOPIC.to_owned()]));
-    assert_eq!(east.existing_topic("a/b/c").await.map(|topic| topic.is_some()), Ok(false));
+    assert!(east.open_existing("a/b/c").await.unwrap().is_none());
     let topic = east.topic(TOPIC).await.unwrap();
     topic.publish(message(3)).await.unwrap();
     assert_eq!(payloads(&topic).await, (0..4).map(payload).collect::<Vec<_>>());
@@ -375,7 +376,7 @@ async fn topic_of_a_shared_region_is_one_openings_until_that_closes_it() {
     let second = opened_beside_others(&memory, &store);
     let topic = first.topic(TOPIC).await.unwrap();
     topic.publish(message(0)).await.unwrap();
-    let refused = second.existing_topic(TOPIC).await.unwrap_err();
+    let refused = second.open_existing(TOPIC).await.unwrap_err().to_string();
     let holder = format!("{TOPIC} is owned by process {}", std::process::id());
     assert!(refused.contains(&holder), "{refused}");
     topic.publish(message(1)).await.expect("nothing was done to it");
@@ -385,7 +386,7 @@ async fn topic_of_a_shared_region_is_one_openings_until_that_closes_it() {
     assert_eq!(payloads(&topic).await, [payload(0), payload(1)]);
     second.delete_topic(&topic).await.unwrap();
     let third = opened_beside_others(&memory, &store);
-    assert!(third.existing_topic(TOPIC).await.unwrap().is_none());
+    assert!(third.open_existing(TOPIC).await.unwrap().is_none());
     third.topic(TOPIC).await.expect("who has deleted it has let it go");
 }
 

@@ -171,7 +171,7 @@ pub use crate::{
     storage::{BookKeeperConfig, BookKeeperConnector},
 };
 
-// Public for the other crates, the tests and released programs, but not in the reference.
+// Public for the other crates and the tests, but not in the reference.
 #[doc(hidden)]
 pub use crate::{
     bookie::rules as bookie_rules,

@@ -48,7 +48,8 @@ async fn replicator(west: &Region, east: &Arc<Region>) -> (Replicator, Arc<Manag
     let cursor = cursor.expect("the cursor opens");
     let remote = Arc::new(EmbeddedRemote::new(east.clone()));
     let config = ReplicatorConfig::new("west", "east", TOPIC);
-    let replicator = Replicator::new(config, cursor.clone(), remote).await.expect("it is made");
+    let replicator =
+        Replicator::builder(config).build(cursor.clone(), remote).await.expect("it is made");
     replicator.start();
     (replicator, cursor)
 }

@@ -36,18 +36,22 @@ impl Pair {
         Self { admin: Admin::new(Manager::new(Arc::new(west))), east, remote, faults }
     }
 
+    fn west(&self) -> &Arc<Region> {
+        self.admin.try_region().expect("the source is a region")
+    }
+
     fn start(&self, options: Options) -> Replication {
         self.admin.manager().start(ORDERS, &self.remote, options).expect("it starts")
     }
 
     async fn publish(&self) -> Position {
-        let topic = self.admin.region().topic(ORDERS).await.expect("the topic opens");
+        let topic = self.west().topic(ORDERS).await.expect("the topic opens");
         topic.publish(compose(&MessageMetadata::default(), b"order")).await.expect("it is stored")
     }
 
     /// Appends an entry that is not a valid message.
     async fn poison(&self) -> Position {
-        let topic = self.admin.region().topic(ORDERS).await.expect("the topic opens");
+        let topic = self.west().topic(ORDERS).await.expect("the topic opens");
         topic.ledger().append("garbage".into()).await.expect("it is stored")
     }
 
@@ -100,7 +104,7 @@ async fn replication_outlives_its_caller_and_waits_for_its_topic() {
 async fn dropping_the_last_manager_stops_its_replications_and_frees_the_region() {
     let pair = Pair::new();
     pair.publish().await;
-    let (replication, west) = (pair.start(Options::new()), Arc::downgrade(pair.admin.region()));
+    let (replication, west) = (pair.start(Options::new()), Arc::downgrade(pair.west()));
     drained(&replication).await;
     drop(pair);
     let last = timeout(HOUR, replication.finished()).await.unwrap();
@@ -112,7 +116,7 @@ async fn invalid_and_conflicting_starts_are_refused() {
     let pair = Pair::new();
     pair.publish().await;
     let start = |topic, remote| kind(pair.admin.manager().start(topic, remote, Options::new()));
-    let itself = Remote::region(pair.admin.region().clone());
+    let itself = Remote::region(pair.west().clone());
     let unnamed = Remote::new("", Arc::new(EmbeddedRemote::new(pair.east.clone())));
     for (topic, remote) in [(ORDERS, &itself), (ORDERS, &unnamed), ("two\nlines", &pair.remote)] {
         assert_eq!(start(topic, remote), Some(ErrorKind::InvalidInput), "{topic} {remote:?}");
@@ -131,8 +135,8 @@ async fn fenced_topic_is_reopened_and_the_counters_continue() {
     let ledger = pair.publish().await.ledger;
     let replication = pair.start(Options::new());
     drained(&replication).await;
-    let west = pair.admin.region();
-    let (ledgers, progress) = (pair.admin.ledgers(), Default::default());
+    let west = pair.west();
+    let (ledgers, progress) = (pair.admin.ledgers().unwrap(), Default::default());
     let recover = |mode| ledgers.recover(ledger, &west.ledgers().password, &[], &progress, mode);
     assert_eq!(kind(recover(Mode::Guarded).await), Some(ErrorKind::Unconfirmed));
     let fenced = west.topic(ORDERS).await.unwrap();

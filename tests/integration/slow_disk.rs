@@ -90,8 +90,10 @@ async fn replicate(megabytes_per_second: u64, entries: usize, bytes: usize) {
     let cursor = ManagedCursor::open(source.ledger(), "pulsar.repl.east", StartAt::Earliest).await;
     let remote = Arc::new(EmbeddedRemote::new(Arc::new(Single(copy.clone()))));
     let config = ReplicatorConfig::new("west", "east", name);
-    let replicator =
-        Replicator::new(config, cursor.expect("it opens"), remote).await.expect("it is valid");
+    let replicator = Replicator::builder(config)
+        .build(cursor.expect("it opens"), remote)
+        .await
+        .expect("it is valid");
     replicator.start();
     replicator.drained().await.expect("it keeps running");
     assert_eq!(replicator.accounting().sessions, 1);

@@ -1,14 +1,9 @@
 //! What Pulsar 4.2.4 has sent and stored, beside what is sent here.
 
-use std::sync::Arc;
-
 use bytes::{Bytes, BytesMut};
-use georepl::cursor::Position;
-use georepl::replicator::MarkerHook;
-use georepl::replicator::message::{Frame, Marker, MessageMetadata, compose};
+use georepl::replicator::message::{Frame, MessageMetadata, compose};
 use georepl::replicator::pulsar::wire::{self, Command};
 use georepl_tests::broker::Broker;
-use parking_lot::Mutex;
 
 use crate::recorded::{comparable, frames, from_west, names, recorded};
 use crate::west::{TOPIC, West, drained, metadata, schema};
@@ -97,29 +92,11 @@ async fn sends_and_producer_are_those_of_pulsars_replicator_but_for_their_ids() 
     assert_eq!(ours, Vec::from_iter(producer.into_iter().chain(sends)));
 }
 
-#[derive(Debug, Default)]
-struct Heard(Mutex<Vec<(u64, Marker)>>);
-
-impl MarkerHook for Heard {
-    fn marker(&self, position: Position, marker: Marker, _: Bytes) {
-        self.0.lock().push((position.entry.get(), marker));
-    }
-}
-
 #[tokio::test]
-async fn own_markers_pass_as_in_pulsar_and_those_of_the_remote_go_to_the_hook() {
-    let ((mut west, broker), heard) = (West::with_broker().await, Arc::new(Heard::default()));
-    west.config.markers = Some(heard.clone());
-    let entries = recorded("markers-source");
+async fn own_markers_pass_as_in_pulsar_and_those_of_the_remote_stay() {
+    let ((west, broker), entries) = (West::with_broker().await, recorded("markers-source"));
+    assert!(entries.iter().map(metadata).any(|marker| marker.replicated_from() == "east"));
     assert_eq!(replicate(&west, &broker, &entries).await, from_west("markers-target"));
-
-    let of_east =
-        (0..).zip(entries.iter().map(metadata)).filter(|(_, m)| m.replicated_from() == "east");
-    let kinds = [Marker::SnapshotRequest, Marker::SnapshotResponse];
-    let expected: Vec<_> =
-        of_east.map(|(at, m)| (at, kinds[m.marker_type() as usize - 10])).collect();
-    assert!(!expected.is_empty());
-    assert_eq!(*heard.0.lock(), expected);
 }
 
 #[tokio::test]

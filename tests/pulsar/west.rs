@@ -79,7 +79,8 @@ impl West {
     }
 
     pub(crate) async fn start_to(&self, remote: Arc<PulsarRemote>) -> Replicator {
-        let replicator = Replicator::new(self.config.clone(), self.cursor.clone(), remote).await;
+        let replicator =
+            Replicator::builder(self.config.clone()).build(self.cursor.clone(), remote).await;
         replicator.inspect(Replicator::start).unwrap()
     }
 

@@ -71,7 +71,7 @@ async fn main() -> Result<(), Failed> {
     let remote = Arc::new(EmbeddedRemote::new(east.clone()));
     let running = stream::iter(cursors).map(async |cursor| {
         let config = ReplicatorConfig::new("west", "east", cursor.ledger().name());
-        let replicator = Replicator::new(config, cursor, remote.clone()).await?;
+        let replicator = Replicator::builder(config).build(cursor, remote.clone()).await?;
         replicator.start();
         replicator.drained().await?;
         Ok::<_, Failed>(replicator)

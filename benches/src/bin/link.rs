@@ -105,7 +105,7 @@ async fn drain(arguments: &Arguments, size: usize) -> Result<Found, Failed> {
     let config = replicator_config(name.clone(), arguments.window_entries);
     let link = Arc::new(Link::new(arguments));
     let remote = Far { remote: EmbeddedRemote::new(east.clone()), link: link.clone() };
-    let replicator = Replicator::new(config, cursor, Arc::new(remote)).await?;
+    let replicator = Replicator::builder(config).build(cursor, Arc::new(remote)).await?;
     let begun = Instant::now();
     replicator.start();
     replicator.drained().await?;

@@ -142,6 +142,10 @@ struct Run {
     snapshot: Duration,
 }
 
+fn region_of(manager: &Manager) -> &Arc<Region> {
+    manager.source_region().expect("the source is a region")
+}
+
 async fn run(
     arguments: &Arguments,
     payloads: &[Bytes],
@@ -165,7 +169,9 @@ async fn run(
         for region in &regions {
             open(region, number).await?;
         }
-        Ok::<_, Failed>(publish(&open(manager.region(), number).await?, &frames, 0..entries).await?)
+        Ok::<_, Failed>(
+            publish(&open(region_of(&manager), number).await?, &frames, 0..entries).await?,
+        )
     });
     fill.buffer_unordered(64).try_collect::<()>().await?;
 
@@ -203,7 +209,7 @@ async fn run(
         }
         region.close().await?;
     }
-    manager.region().close().await?;
+    region_of(&manager).close().await?;
     Ok(Run { seconds, settled, freed_by_shutdown, budget_used, snapshot })
 }
 
@@ -213,7 +219,7 @@ async fn quiet(arguments: &Arguments) -> Result<Vec<Figure>, Failed> {
     let (remote, options) = (Remote::region(east.clone()), options.idle_timeout(None));
     let (payloads, entries) =
         (payloads(arguments.size), (arguments.backlog << 20) / arguments.size as u64);
-    let (west, frames) = (manager.region(), composed(&payloads));
+    let (west, frames) = (region_of(&manager), composed(&payloads));
     publish(&open(west, 0).await?, &frames, 0..entries).await?;
     let (source, target) = (open(west, 1).await?, open(&east, 1).await?);
     manager.start(&lane_name(1), &remote, options)?.drained().await?;

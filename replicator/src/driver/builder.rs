@@ -142,7 +142,7 @@ impl ReplicatorBuilder {
     }
 
     /// Starts the task for a source that was acquired as the owner `taken`.
-    pub(super) fn spawn(
+    fn spawn(
         self,
         source: Arc<dyn LogSource>,
         taken: u64,

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::FutureExt;
-use georepl_cursor::{ManagedLedger, ManagedLedgerConfig, StartAt};
+use georepl_cursor::{ManagedCursor, ManagedLedger, ManagedLedgerConfig, StartAt};
 use georepl_storage::{
     BookieId, BookieTransport, ClientConfig, CompletionSink, EntryId, LedgerClient,
     MemoryBookieRegistry, MemoryBookies, MemoryMetadataStore, Request, RequestBody,
@@ -165,7 +165,7 @@ async fn link(
     let remote = EmbeddedRemote::new(Arc::new(OneTopic(to.1.clone())));
     let config = ReplicatorConfig { limits, ..ReplicatorConfig::new(from.0, to.0, TOPIC) };
     let remote = Arc::new(FaultyRemote::new(remote, faults));
-    let replicator = Replicator::new(config, Arc::clone(&cursor), remote).await.unwrap();
+    let replicator = Replicator::builder(config).build(cursor.clone(), remote).await.unwrap();
     (cursor, replicator)
 }
 
@@ -186,7 +186,7 @@ impl Pair {
     async fn successor(&self) -> Replicator {
         let remote = EmbeddedRemote::new(Arc::new(OneTopic(self.east.clone())));
         let config = ReplicatorConfig::new("west", "east", TOPIC);
-        Replicator::new(config, Arc::clone(&self.cursor), Arc::new(remote)).await.unwrap()
+        Replicator::builder(config).build(self.cursor.clone(), Arc::new(remote)).await.unwrap()
     }
 
     async fn waiting(&self) {
@@ -557,7 +557,7 @@ async fn remote_that_lost_data_blocks_by_name() {
     let remote = EmbeddedRemote::new(Arc::new(OneTopic(empty.clone())));
     let config = ReplicatorConfig::new("west", "east", TOPIC);
     let cursor = Arc::clone(&pair.cursor);
-    let replicator = Replicator::new(config, cursor, Arc::new(remote)).await.unwrap();
+    let replicator = Replicator::builder(config).build(cursor, Arc::new(remote)).await.unwrap();
     publish(&pair.west, 5..6).await;
     replicator.start();
     let behind = || matches!(replicator.why().reason, Reason::RemoteBehind { .. });
@@ -673,7 +673,8 @@ async fn inline<F: Fn() + Clone + Send + Sync + 'static>(also: F) -> (EmbeddedTo
     let cursor = ManagedCursor::open(west.ledger(), "c", StartAt::Earliest).await.unwrap();
     let limits = Limits { window_entries: 8, read_entries: 4, ..Limits::default() };
     let config = ReplicatorConfig { limits, ..ReplicatorConfig::new("west", "east", TOPIC) };
-    let replicator = Replicator::new(config, cursor, Arc::new(Inline(also))).await.unwrap();
+    let replicator =
+        Replicator::builder(config).build(cursor, Arc::new(Inline(also))).await.unwrap();
     (west, replicator)
 }
 
@@ -713,7 +714,7 @@ async fn panic_while_a_session_is_opened_is_named_also_during_the_next_attempt()
     let cursor = ManagedCursor::open(west.ledger(), "c", StartAt::Earliest).await.unwrap();
     let config = ReplicatorConfig::new("west", "east", TOPIC);
     let remote = Arc::new(PanicsThenHangs::default());
-    let replicator = Replicator::new(config, cursor, remote.clone()).await.unwrap();
+    let replicator = Replicator::builder(config).build(cursor, remote.clone()).await.unwrap();
     publish(&west, 0..1).await;
     let begun = tokio::time::Instant::now();
     replicator.start();
@@ -731,7 +732,7 @@ async fn names_of_nothing_are_refused_before_the_cursor_is_taken_over() {
     let pair = Pair::new().await;
     let config = ReplicatorConfig::new("west", "", TOPIC);
     let remote = Arc::new(EmbeddedRemote::new(Arc::new(OneTopic(pair.east.clone()))));
-    let refused = Replicator::new(config, Arc::clone(&pair.cursor), remote).await.unwrap_err();
+    let refused = Replicator::builder(config).build(pair.cursor.clone(), remote).await.unwrap_err();
     assert!(refused.to_string().starts_with("invalid remote_cluster \"\":"), "{refused}");
     pair.replicator.start();
     publish(&pair.west, 0..3).await;

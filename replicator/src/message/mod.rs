@@ -37,7 +37,7 @@ pub(crate) use plain::{decode, encode, unix_time_ms};
 #[cfg(feature = "io")]
 pub(crate) use splice::{with_attached_schema, with_local_schema, without_schema_version};
 
-// Public for the other crates, the tests and released programs, but not in the reference.
+// Public for the other crates and the tests, but not in the reference.
 #[doc(hidden)]
 pub use facts::{Facts, Marker, Outcome, Outline, TransactionId};
 #[doc(hidden)]

@@ -28,6 +28,6 @@ pub use self::wire::Compression;
 pub use self::wire::fuzz;
 pub use crate::endpoint::Secret;
 
-// Public for the other crates, the tests and released programs, but not in the reference.
+// Public for the other crates and the tests, but not in the reference.
 #[doc(hidden)]
 pub use self::listener::Destination;

@@ -272,7 +272,7 @@ impl Reading {
         remote.threats_in(topic, subscriptions, self).await
     }
 
-    /// As [`PulsarRemote::inactive_lifetime`].
+    /// After how many seconds without a producer the broker deletes the topic.
     pub async fn inactive_lifetime(
         &self,
         remote: &PulsarRemote,

@@ -64,13 +64,11 @@ pub use crate::endpoint::Secret;
 #[doc(no_inline)]
 pub use crate::schema::{SchemaError, SchemaSource};
 
-// Public for the other crates, the tests and released programs, but not in the reference.
+// Public for the other crates and the tests, but not in the reference.
 #[doc(hidden)]
 pub use self::checks::preflight::session::Needs;
 #[doc(hidden)]
-pub use self::checks::retention::{Doomed, Threat};
-#[doc(hidden)]
-pub use self::client::admin::{NOT_LOGGED_IN, readings};
+pub use self::checks::retention::Threat;
 #[doc(hidden)]
 pub use self::read::reader::Reader;
 #[doc(hidden)]

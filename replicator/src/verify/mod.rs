@@ -26,7 +26,7 @@ pub use self::record::Series;
 pub use self::report::{Finding, FindingKind, Report};
 pub use self::scan::CopyReader;
 
-// Public for the other crates, the tests and released programs, but not in the reference.
+// Public for the other crates and the tests, but not in the reference.
 #[doc(hidden)]
 pub use self::comparison::Comparison;
 #[doc(hidden)]

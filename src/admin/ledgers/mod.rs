@@ -31,11 +31,14 @@ pub struct Ledgers {
 }
 
 impl Admin {
-    /// The ledgers of the region's storage. A Pulsar source has none, and for a broker's own logs each
-    /// operation fails.
-    pub fn ledgers(&self) -> Ledgers {
-        let ledgers = Ledgers::new(self.region().client().clone(), self.region().store());
-        Ledgers { admin: Some(self.clone()), ..ledgers }
+    /// The ledgers of the region's storage.
+    ///
+    /// # Errors
+    /// [`InvalidInput`](ErrorKind::InvalidInput) if the source is no region.
+    pub fn ledgers(&self) -> Result<Ledgers, Error> {
+        let region = self.try_region()?;
+        let ledgers = Ledgers::new(region.client().clone(), region.store());
+        Ok(Ledgers { admin: Some(self.clone()), ..ledgers })
     }
 }
 
@@ -57,7 +60,6 @@ impl Ledgers {
     /// # Errors
     /// The metadata store fails.
     pub async fn ids(&self) -> Result<Vec<LedgerId>, Error> {
-        self.admin.iter().try_for_each(Admin::refuse_logs)?;
         let names = self.store.children("ledgers").await.map_err(Error::other)?;
         Ok(names.iter().filter_map(|name| LedgerId::of_name(name)).collect())
     }
@@ -99,7 +101,6 @@ impl Ledgers {
     /// [`ErrorKind::NotFound`], or the metadata cannot be read.
     #[doc(hidden)]
     pub async fn metadata(&self, ledger: LedgerId) -> Result<LedgerMetadata, Error> {
-        self.admin.iter().try_for_each(Admin::refuse_logs)?;
         let Some(stored) = self.store.get(&ledger_key(ledger)).await.map_err(Error::other)? else {
             let message = format!("there is no ledger {ledger}; see georepl ledger list");
             return Err(Error::new(ErrorKind::NotFound, message));

@@ -133,7 +133,7 @@ impl Audit {
 }
 
 async fn scan(region: &Region, topic: &str) -> Result<Scan<Stored>, VerifyError> {
-    let topic = region.inspect_topic(topic).await.map_err(VerifyError::failed)?;
+    let topic = region.inspect(topic).await.map_err(VerifyError::failed)?;
     Ok(topic.map_or_else(|| stream::empty().boxed(), scan_topic))
 }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use georepl::cursor::{ManagedCursor, OpenCursorError, StartAt};
 use georepl::replicator::message::{MessageMetadata, compose};
 use georepl::replicator::{
-    EmbeddedTopic, EmbeddedTopics, FaultyRemote, NewReplicatorError, PublishError, RemoteFaults,
+    BuildError, EmbeddedTopic, EmbeddedTopics, FaultyRemote, PublishError, RemoteFaults,
     Replicator, ReplicatorConfig,
 };
 use tokio::sync::watch;
@@ -57,7 +57,7 @@ pub(crate) enum PipelineError {
     #[error("cannot open the cursor: {0}")]
     Cursor(#[from] OpenCursorError),
     #[error(transparent)]
-    Replicator(#[from] NewReplicatorError),
+    Replicator(#[from] BuildError),
     #[error("publishing failed: {0}")]
     Publish(#[from] PublishError),
     #[error(transparent)]
@@ -86,7 +86,7 @@ impl Pipeline {
         let link = Arc::new(FaultyRemote::new(far_end, faults.clone()));
         let config =
             ReplicatorConfig::new(west.name().clone(), east.name().clone(), topic.as_str());
-        let replicator = Replicator::new(config, Arc::clone(&cursor), link).await?;
+        let replicator = Replicator::builder(config).build(cursor.clone(), link).await?;
         let gate = watch::Sender::new(0);
         let (west, east) = (local, remote);
         Ok(Self {

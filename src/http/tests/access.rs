@@ -143,7 +143,7 @@ fn readiness_follows_the_start_the_bookies_and_the_shutdown() {
     let fixture = fixture.attached();
     expect(200, "ok");
 
-    let region = fixture.host.admin.region();
+    let region = fixture.host.admin.try_region().unwrap();
     let (registry, bookies) = (&region.memory().unwrap().registry, region.registered());
     bookies[..2].iter().for_each(|bookie| registry.unregister(&bookie.id));
     expect(503, "too few bookies are writable");

@@ -70,7 +70,7 @@ fn reader_learns_that_retention_deleted_its_position() {
     let Fixture { admin, host, runtime, .. } = &Fixture::new();
     let first = publish(admin, json!([{ "payload": "a" }, { "payload": "b" }])).json();
     // The reopened topic writes to a new ledger.
-    runtime.block_on(host.admin.region().release_topic(FULL_NAME)).unwrap();
+    runtime.block_on(host.admin.try_region().unwrap().release(FULL_NAME)).unwrap();
     assert_eq!(payloads(&read(admin, "")), ["a", "b"]);
     assert_eq!(payloads(&read(admin, "from=latest&wait=10ms")), [""; 0]);
     publish(admin, json!({ "payload": "c" })).json();
@@ -85,7 +85,7 @@ fn reader_learns_that_retention_deleted_its_position() {
 fn entry_that_is_no_message_is_returned_as_stored() {
     let Fixture { admin, host, runtime, .. } = &Fixture::new();
     runtime.block_on(async {
-        let topic = host.admin.region().topic(FULL_NAME).await.unwrap();
+        let topic = host.admin.try_region().unwrap().topic(FULL_NAME).await.unwrap();
         topic.ledger().append("raw".into()).await.unwrap();
     });
     let message = &read(admin, "")["messages"][0];

@@ -54,15 +54,9 @@ impl Manager {
         self.set_topic_filter(move |topic| shard.contains(topic));
     }
 
-    /// For a shard without rules: the names or globs of what all shards send to the remote.
+    /// For a shard without rules: the names or globs of what all shards send to the remote, and their exceptions.
     #[doc(hidden)]
-    pub fn set_selection(&self, remote: &str, globs: &[String]) {
-        self.set_selection_except(remote, globs, &[]);
-    }
-
-    /// As [`set_selection`](Self::set_selection), with exceptions to each glob.
-    #[doc(hidden)]
-    pub fn set_selection_except(&self, remote: &str, globs: &[String], except: &[String]) {
+    pub fn set_selection(&self, remote: &str, globs: &[String], except: &[String]) {
         let rules =
             globs.iter().map(|glob| (remote, [std::slice::from_ref(glob), except].concat()));
         self.0.context.sharding.get().inspect(|it| it.select(rules));

@@ -58,7 +58,8 @@ async fn repeated_outages_at_the_remote_lose_and_repeat_nothing() {
     let cursor = ManagedCursor::open(source.ledger(), "pulsar.repl.east", StartAt::Earliest);
     let remote = Arc::new(EmbeddedRemote::new(east.clone()));
     let config = ReplicatorConfig::new("west", "east", TOPIC);
-    let replicator = Replicator::new(config, cursor.await.unwrap(), remote).await.unwrap();
+    let replicator =
+        Replicator::builder(config).build(cursor.await.unwrap(), remote).await.unwrap();
     replicator.start();
     let mut random = fastrand::Rng::with_seed(1);
     for n in 0..200 {

@@ -58,7 +58,7 @@ pub use self::decommission::Decommission;
 pub use self::inspect::Status;
 pub use self::report::{Blocker, Error, Phase, Progress, Report};
 
-// Public for the other crates, the tests and released programs, but not in the reference.
+// Public for the other crates and the tests, but not in the reference.
 #[doc(hidden)]
 pub use self::inspect::{BookieStatus, UnderReplicated};
 #[doc(hidden)]

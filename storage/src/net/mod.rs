@@ -22,7 +22,7 @@ pub use self::last_usable::LastUsable;
 pub use self::plaintext::{is_loopback, is_loopback_ip, permits_plaintext};
 pub use self::tls::{TlsClient, TlsError, TlsIdentity};
 
-// Public for the other crates, the tests and released programs, but not in the reference.
+// Public for the other crates and the tests, but not in the reference.
 #[doc(hidden)]
 pub use self::stream::Stream;
 #[doc(hidden)]

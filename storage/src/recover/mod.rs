@@ -24,7 +24,7 @@ pub(crate) use self::{
     unacknowledged::WriteBacks,
 };
 
-// Public for the other crates, the tests and released programs, but not in the reference.
+// Public for the other crates and the tests, but not in the reference.
 #[doc(hidden)]
 pub use machine::{Config, Input, Machine, Output};
 

@@ -29,7 +29,7 @@ pub use crate::net::{TlsClient, TlsError, TlsIdentity};
 
 pub use self::connection::{Limits, Security};
 
-// Public for the other crates, the tests and released programs, but not in the reference.
+// Public for the other crates and the tests, but not in the reference.
 #[cfg(feature = "io")]
 #[doc(hidden)]
 pub use self::auth::{AuthExchange, AuthPlugin};

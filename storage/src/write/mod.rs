@@ -27,7 +27,7 @@ pub use error::{CloseError, ClosedElsewhere, Error, Failure};
 #[cfg(feature = "io")]
 pub(crate) use lease::LeaseGuard;
 
-// Public for the other crates, the tests and released programs, but not in the reference.
+// Public for the other crates and the tests, but not in the reference.
 #[doc(hidden)]
 pub use machine::{Config, Input, Machine, Output};
 

@@ -105,7 +105,7 @@ impl Lane {
         config.poison = Poison::Quarantine { after: 1 };
         let faults = RemoteFaults::new();
         let remote = FaultyRemote::new(EmbeddedRemote::new(east.clone()), faults.clone());
-        let replicator = Replicator::new(config, cursor.clone(), Arc::new(remote)).await;
+        let replicator = Replicator::builder(config).build(cursor.clone(), Arc::new(remote)).await;
         Ok(Self { cursor, faults, replicator: replicator.map_err(words)? })
     }
 

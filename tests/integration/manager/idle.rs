@@ -7,7 +7,11 @@ use georepl::replicator::Poison;
 use super::*;
 
 async fn cursor_ledgers(region: &Arc<Region>) -> usize {
-    let ledgers = Admin::new(Manager::new(region.clone())).ledgers().list().await;
+    let ledgers = Admin::new(Manager::new(region.clone()))
+        .ledgers()
+        .expect("the source is a region")
+        .list()
+        .await;
     ledgers.expect("a listing").iter().filter(|it| it.custom.contains_key("pulsar/cursor")).count()
 }
 
@@ -15,7 +19,7 @@ async fn cursor_ledgers(region: &Arc<Region>) -> usize {
 async fn idle_replication_releases_both_sides_and_resumes_with_the_next_publish() {
     let world = World::new();
     world.replicate_all(Options::new()).await;
-    let regions = [world.manager.region(), &world.east.region];
+    let regions = [world.west(), &world.east.region];
     let ledgers = async || [cursor_ledgers(regions[0]).await, cursor_ledgers(regions[1]).await];
     let payloads = ["one", "two", "three"];
     for count in 1..=payloads.len() {
@@ -92,7 +96,7 @@ async fn retention_respects_a_closed_cursor() {
         ..Default::default()
     };
     let world = World::with(Region::builder().name("west").ledgers(ledgers).in_memory());
-    world.manager.region().topic(ORDERS).await.unwrap();
+    world.west().topic(ORDERS).await.unwrap();
     world.replicate_all(Options::new()).await;
     world.reaches(ORDERS, State::Idle).await;
     // It stays closed.

@@ -45,6 +45,10 @@ impl World {
         Self { admin: Admin::new(manager.clone()), manager, east, north }
     }
 
+    fn west(&self) -> &Arc<Region> {
+        self.manager.source_region().expect("the source is a region")
+    }
+
     fn remotes(&self) -> Rules {
         Rules::new().remote(self.east.remote.clone()).remote(self.north.remote.clone())
     }
@@ -56,7 +60,7 @@ impl World {
     }
 
     async fn publish(&self, topic: &str, payload: &str) {
-        let topic = self.manager.region().topic(topic).await.expect("the topic opens");
+        let topic = self.west().topic(topic).await.expect("the topic opens");
         let message = compose(&MessageMetadata::default(), payload.as_bytes());
         topic.publish(message).await.expect("it is stored");
     }
@@ -92,7 +96,7 @@ impl Far {
     }
 
     async fn has(&self, topic: &str) -> Vec<String> {
-        let topic = self.region.inspect_topic(topic).await.expect("the topic opens");
+        let topic = self.region.inspect(topic).await.expect("the topic opens");
         let Some(topic) = topic.filter(|it| it.start() < it.end()) else { return Vec::new() };
         let entries = topic.read(topic.start(), topic.end(), u64::MAX).await.expect("readable");
         let payloads =

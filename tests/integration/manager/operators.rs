@@ -98,7 +98,7 @@ async fn pause_settles_what_is_in_flight_and_survives_the_manager() {
         assert_eq!((why.reason.as_str(), why.backlog, why.stuck), ("paused", Some(1), false));
         let status = world.admin.status(&[]).await.unwrap();
         assert!(status.healthy && status.topics[0].cursors[0].paused, "{status:?}");
-        world.manager = Manager::new(world.manager.region().clone());
+        world.manager = Manager::new(world.west().clone());
         world.admin = Admin::new(world.manager.clone());
         world.replicate_all(Options::new()).await;
     }
@@ -131,7 +131,7 @@ async fn removing_a_remote_is_guarded_and_lets_retention_delete_its_backlog() {
         ..Default::default()
     };
     let world = World::with(Region::builder().name("west").ledgers(ledgers).in_memory());
-    let topic = world.manager.region().topic(ORDERS).await.unwrap().ledger().clone();
+    let topic = world.west().topic(ORDERS).await.unwrap().ledger().clone();
     world.north.faults.fail_opens(u32::MAX);
     world.manager.apply(world.remotes().rule(Rule::new("*").to("east").to("north"))).await.unwrap();
     until(async || topic.cursors().len() == 2).await;
@@ -190,7 +190,7 @@ async fn topic_that_is_created_again_continues_the_remote_topic() {
 async fn progress_removes_an_earlier_stop_reason_before_a_kill_could_leave_it() {
     let world = World::new();
     world.publish(ORDERS, "one").await;
-    let topic = world.manager.region().topic(ORDERS).await.unwrap();
+    let topic = world.west().topic(ORDERS).await.unwrap();
     let record = ("georepl.stopped@east".to_owned(), Some("1 the peer is down".to_owned()));
     topic.ledger().set_properties([record]).await.unwrap();
     world.replicate_all(Options::new().idle_timeout(None)).await;

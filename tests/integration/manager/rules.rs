@@ -104,7 +104,7 @@ async fn manager_waits_through_a_restart_by_new_rules() {
 async fn panic_in_the_retention_filter_does_not_end_the_enforcement() {
     let world = World::new();
     world.publish(ORDERS, "one").await;
-    let enforce = world.manager.region().enforce_retention(|_| panic!("a bug"));
+    let enforce = world.west().enforce_retention(|_| panic!("a bug"));
     assert!(tokio::time::timeout(Duration::from_secs(200), enforce).await.is_err());
 }
 
@@ -217,7 +217,7 @@ async fn deleted_topic_leaves_and_is_not_created_again() {
     for (through_admin, state) in
         [(true, State::Replicating), (false, State::Replicating), (false, State::Idle)]
     {
-        let (world, west) = (World::new(), |world: &World| world.manager.region().clone());
+        let (world, west) = (World::new(), |world: &World| world.west().clone());
         world.replicate_all(Options::new()).await;
         let topic = west(&world).topic(ORDERS).await.unwrap();
         world.reaches(ORDERS, state).await;
@@ -235,8 +235,7 @@ async fn deleted_topic_leaves_and_is_not_created_again() {
 #[tokio::test(start_paused = true)]
 async fn topic_that_does_not_open_is_retried_with_backoff_and_delays_no_other() {
     let world = World::new();
-    let (store, key) =
-        (world.manager.region().store(), "managed-ledgers/shop/eu/persistent/orders");
+    let (store, key) = (world.west().store(), "managed-ledgers/shop/eu/persistent/orders");
     let version = store.put(key, vec![0xff; 8].into(), Expected::Absent).await.unwrap();
     world.publish(PAYMENTS, "one").await;
     world.replicate_all(Options::new()).await;
@@ -369,7 +368,7 @@ async fn dropping_the_manager_ends_its_rules_and_frees_the_region() {
     world.publish(ORDERS, "one").await;
     world.replicate_all(Options::new()).await;
     world.reaches(ORDERS, State::Idle).await;
-    let (replication, west) = (world.replication(ORDERS), Arc::downgrade(world.manager.region()));
+    let (replication, west) = (world.replication(ORDERS), Arc::downgrade(world.west()));
     drop(world);
     assert_eq!(replication.finished().await.failed, None);
     until(async || west.strong_count() == 0).await;

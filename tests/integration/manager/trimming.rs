@@ -51,12 +51,12 @@ async fn open(directory: &Path) -> World {
 impl World {
     async fn close(self) {
         self.manager.shutdown().await;
-        self.manager.region().close().await.expect("it closes");
+        self.west().close().await.expect("it closes");
     }
 
     /// Fills several ledgers, and asks for a trim.
     async fn fill(&self, topic: &str) -> ManagedLedger {
-        let topic = self.manager.region().topic(topic).await.expect("the topic opens");
+        let topic = self.west().topic(topic).await.expect("the topic opens");
         let message = |n| compose(&MessageMetadata::default(), format!("{n}").as_bytes());
         topic.publish_batch((0..MESSAGES).map(message).collect()).await.expect("they are stored");
         topic.ledger().trim().await.expect("the store works");
@@ -95,7 +95,7 @@ async fn new_topic_is_replicated_whole_and_trimmed_afterwards() {
 #[tokio::test(start_paused = true)]
 async fn failed_lookup_holds_the_topic_until_the_policy_answers() {
     let (world, policy) = (World::with(builder().in_memory()), Arc::<SlowPolicy>::default());
-    world.manager.region().topic(PAYMENTS).await.unwrap();
+    world.west().topic(PAYMENTS).await.unwrap();
     world.manager.apply(world.rules(Some(policy.clone()))).await.unwrap();
     policy.fails.store(true, Ordering::Relaxed);
     assert_eq!(world.manager.refresh().await.errors.len(), 1);
@@ -128,7 +128,7 @@ async fn topic_that_another_process_should_replicate_is_held() {
         world.manager.apply(world.rules(policy)).await.unwrap();
         let orders = world.fill(ORDERS).await;
         sleep(HOUR).await;
-        world.manager.region().release_topic(ORDERS).await.unwrap();
+        world.west().release(ORDERS).await.unwrap();
         assert_eq!(orders.start().get(), 0);
         world.manager.set_topic_filter(|_| true);
         world.receives_all(ORDERS).await;
@@ -227,7 +227,7 @@ async fn removal_keeps_the_hold_of_a_topic_that_it_does_not_change() {
     let once = Options::new().until_drained();
     world.manager.start(ORDERS, &world.east.remote, once).unwrap().finished().await;
     let wait = (&["*".to_owned()][..], "east", None);
-    world.manager.region().hold_for(wait, HOUR).await.unwrap();
+    world.west().hold_except(wait, &[], HOUR).await.unwrap();
     let payments = world.fill(PAYMENTS).await;
     let named = [ORDERS, PAYMENTS].map(String::from);
     let removed = world.admin.remove_remote("east", &named, Mode::Force).await.unwrap();

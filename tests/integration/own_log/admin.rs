@@ -308,7 +308,7 @@ async fn operations_on_the_wrong_kind_of_source_name_the_cause() {
     let (west, east) = replicated(1, Options::new()).await;
     let admin = west.admin();
     for error in [
-        admin.ledgers().list().await.unwrap_err(),
+        admin.ledgers().unwrap_err(),
         admin.compare_policies(&east.as_remote(), &[]).await.unwrap_err(),
         admin.trim(TOPIC).await.unwrap_err(),
         admin.internal_stats(TOPIC).await.unwrap_err(),

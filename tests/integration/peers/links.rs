@@ -60,7 +60,8 @@ async fn entry_that_takes_longer_than_every_timeout_crosses_a_slow_link() {
     // The entry takes 10 s. Repeated expiries would raise this timeout to 8 s at most.
     let limits = Limits { receipt_timeout: Duration::from_secs(2), ..Limits::default() };
     let remote = Remote::new("east", Arc::new(PeerRemote::new(config).unwrap())).limits(limits);
-    let topic = pair.west.region().topic(ORDERS).await.unwrap();
+    let topic =
+        pair.west.try_region().expect("the source is a region").topic(ORDERS).await.unwrap();
     topic.publish(compose(&MessageMetadata::default(), &vec![7; 1_000_000])).await.unwrap();
     let replication = pair.west.manager().start(ORDERS, &remote, Options::new()).unwrap();
     until(|| replication.progress().published + replication.progress().duplicate == 1).await;

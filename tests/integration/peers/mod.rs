@@ -47,7 +47,7 @@ impl Pair {
     }
 
     async fn publish(&self, topic: &str, numbers: Range<u64>) -> Vec<Position> {
-        publish(self.west.region(), topic, numbers).await
+        publish(self.west.try_region().expect("the source is a region"), topic, numbers).await
     }
 
     /// Waits until east has exactly the messages before `end`, in order.

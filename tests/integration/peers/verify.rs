@@ -46,7 +46,8 @@ async fn equal_topics_match_although_both_have_other_entries() {
     let pair = Pair::new(loopback()).await;
     publish(&pair.east, ORDERS, 0..3).await;
     let local = MessageMetadata { replicate_to: vec!["north".into()], ..Default::default() };
-    let topic = pair.west.region().topic(ORDERS).await.unwrap();
+    let topic =
+        pair.west.try_region().expect("the source is a region").topic(ORDERS).await.unwrap();
     let position = topic.publish(compose(&local, b"not for east")).await.unwrap();
     pair.forge("north", position, &local, 0).await;
     pair.replicate(0..2500).await;
@@ -91,7 +92,11 @@ async fn trimmed_ranges_are_not_comparable() {
         // The remote trims only what its last checkpoint covers.
         pair.replicate(0..250).await;
         pair.replicate(250..251).await;
-        let region = if at_source { pair.west.region() } else { &pair.east };
+        let region = if at_source {
+            pair.west.try_region().expect("the source is a region")
+        } else {
+            &pair.east
+        };
         let admin = Admin::new(Manager::new(region.clone()));
         admin.update_retention(ORDERS, |it| *it = Retention::NONE, Mode::Force).await.unwrap();
         let report = pair.verify().await;

@@ -201,10 +201,12 @@ impl Pair {
         let faults = RemoteFaults::new();
         let remote = EmbeddedRemote::new(east.clone());
         let replicator = match limits {
-            Limits::Default => Replicator::new(config, cursor.await?, Arc::new(remote)).await?,
+            Limits::Default => {
+                Replicator::builder(config).build(cursor.await?, Arc::new(remote)).await?
+            }
             Limits::Hasty => {
                 let remote = Arc::new(FaultyRemote::new(remote, faults.clone()));
-                Replicator::new(config, cursor.await?, remote).await?
+                Replicator::builder(config).build(cursor.await?, remote).await?
             }
         };
         Ok(Self { source, target, faults, replicator, _regions: [west, east] })

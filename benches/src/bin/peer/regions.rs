@@ -83,7 +83,7 @@ impl Sender {
         let cursor =
             ManagedCursor::open(topic.ledger(), "pulsar.repl.east", StartAt::Earliest).await?;
         let config = replicator_config(lane_name(0), None);
-        let replicator = Replicator::new(config, cursor.clone(), remote).await?;
+        let replicator = Replicator::builder(config).build(cursor.clone(), remote).await?;
         Ok(Self { topic, cursor, replicator, region })
     }
 

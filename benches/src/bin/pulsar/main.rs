@@ -202,7 +202,8 @@ impl Source {
         let cursor =
             ManagedCursor::open(topic.ledger(), "pulsar.repl.east", StartAt::Earliest).await?;
         let remote = Arc::new(PulsarRemote::connect(PulsarConfig::new(url)).await?);
-        let replicator = Replicator::new(replicator_config(name, None), cursor, remote).await?;
+        let replicator =
+            Replicator::builder(replicator_config(name, None)).build(cursor, remote).await?;
         Ok(Self { region, topic, replicator })
     }
 

@@ -23,7 +23,7 @@ impl Pair {
         let remote = Arc::new(FaultyRemote::new(remote, self.faults.clone()));
         let config = ReplicatorConfig { poison, ..ReplicatorConfig::new("west", "east", TOPIC) };
         let cursor = Arc::clone(&self.cursor);
-        self.replicator = Replicator::new(config, cursor, remote).await.unwrap();
+        self.replicator = Replicator::builder(config).build(cursor, remote).await.unwrap();
         self
     }
 

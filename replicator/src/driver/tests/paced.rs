@@ -15,7 +15,7 @@ async fn backlog_moves_at_its_rate_says_so_and_saves_nothing_up_while_idle() {
         let mut config = ReplicatorConfig::new("west", "east", TOPIC);
         config.limits.entries_per_second = NonZeroU32::new(rate);
         let remote = Arc::new(EmbeddedRemote::new(Arc::new(OneTopic(east))));
-        let replicator = Replicator::new(config, cursor, remote).await.unwrap();
+        let replicator = Replicator::builder(config).build(cursor, remote).await.unwrap();
         replicator.start();
         tokio::time::advance(Duration::from_secs(3_600)).await;
 

@@ -14,7 +14,6 @@ use crate::verify::{Item, Provenance, VerifyError};
 
 /// What a policy of the remote does to the copies.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Threat {
     /// The broker's next check drops a part of a backlog. The text has the cause and the remedy.
     #[error("{0}")]
@@ -23,17 +22,24 @@ pub enum Threat {
     #[error("{0}")]
     Unretained(&'static str),
     /// The role may not read the TTL that applies to a backlog.
-    #[error("{}", Doomed::UNSEEN_TTL)]
+    #[error("{}", Self::UNKNOWN_TTL)]
     UnknownTtl,
     /// The broker keeps a backlog only for some time.
     #[error("{0}")]
     Expiry(&'static str),
     /// The broker deletes a subscription that has been idle for some time.
-    #[error("{}", Doomed::IDLE)]
+    #[error("{}", Self::IDLE_EXPIRY)]
     IdleExpiry,
     /// The broker deletes copies that no subscription needs.
     #[error("{0}")]
     History(&'static str),
+}
+
+impl Threat {
+    /// The text of [`UnknownTtl`](Self::UnknownTtl).
+    pub const UNKNOWN_TTL: &str = "georepl cannot see the remote's TTL; if it has one, old messages of the backlog expire at once";
+    /// The text of [`IdleExpiry`](Self::IdleExpiry).
+    pub const IDLE_EXPIRY: &str = "the remote has a subscriptionExpirationTime, which deletes a subscription with its backlog unless its consumers start in time; disable that until they have";
 }
 
 /// A policy's limit for a backlog.
@@ -54,39 +60,6 @@ impl Limit {
                 backlog.oldest_ms.is_some_and(|it| now_ms.saturating_sub(it) / 1_000 >= limit)
             }
             Self::IdleTime => backlog.consumers.is_empty(),
-        }
-    }
-}
-
-/// A [`Threat`], by its severity.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Doomed {
-    /// The broker's next check drops a part of a backlog. The text has the cause and the remedy.
-    Backlog(String),
-    /// The broker may delete some later, or the policy is unknown.
-    Risk(&'static str),
-    /// As `Risk`, for a backlog that the broker keeps only for some time.
-    Expiry(&'static str),
-    /// The broker deletes copies that no subscription needs.
-    History(&'static str),
-}
-
-impl Doomed {
-    /// The risk that stands for a check which the role could not make.
-    pub const UNSEEN_TTL: &str = "georepl cannot see the remote's TTL; if it has one, old messages of the backlog expire at once";
-    /// The expiry that counts a subscription's idle time.
-    pub const IDLE: &str = "the remote has a subscriptionExpirationTime, which deletes a subscription with its backlog unless its consumers start in time; disable that until they have";
-}
-
-impl From<Threat> for Doomed {
-    fn from(threat: Threat) -> Self {
-        match threat {
-            Threat::Backlog(cause) => Self::Backlog(cause),
-            Threat::Unretained(risk) => Self::Risk(risk),
-            Threat::UnknownTtl => Self::Risk(Self::UNSEEN_TTL),
-            Threat::Expiry(risk) => Self::Expiry(risk),
-            Threat::IdleExpiry => Self::Expiry(Self::IDLE),
-            Threat::History(risk) => Self::History(risk),
         }
     }
 }
@@ -116,11 +89,6 @@ impl PulsarRemote {
 
     /// After how many seconds without a producer the broker deletes the topic with its schema, grants
     /// and subscriptions. A partition without subscriptions loses nothing by that.
-    #[doc(hidden)]
-    pub async fn inactive_lifetime(&self, topic: &str) -> Result<Option<u64>, PulsarError> {
-        self.inactive_lifetime_in(topic, &Reading::default()).await
-    }
-
     pub(crate) async fn inactive_lifetime_in(
         &self,
         topic: &str,
@@ -141,16 +109,6 @@ impl PulsarRemote {
         let is_retained = !stats.is_empty()
             && policies.retention().await?.if_set().is_some_and(|it| it.minutes != 0);
         Ok((!is_retained).then_some(policy.after_seconds))
-    }
-
-    /// The [`threats`](Self::threats), by their severity.
-    #[doc(hidden)]
-    pub async fn doomed(
-        &self,
-        topic: &str,
-        subscriptions: &[&str],
-    ) -> Result<Vec<Doomed>, PulsarError> {
-        Ok(self.threats(topic, subscriptions).await?.into_iter().map(Doomed::from).collect())
     }
 
     /// Compares a topic, and the backlogs of these subscriptions, with its policies. A broker applies

@@ -148,18 +148,11 @@ impl Compaction {
         }
         Ok(())
     }
-
-    /// `backlog` is a [`Settlement::oldest_compacted`](super::Settlement::oldest_compacted).
-    pub async fn compare(
-        &self,
-        backlog: Option<(Place, Place)>,
-    ) -> Result<ViewDifference, PulsarError> {
-        Ok(Unshared::default().compare(self, backlog).await?.difference)
-    }
 }
 
 impl Unshared<'_> {
-    /// As [`Compaction::compare`], without the keys of these messages.
+    /// Compares the compacted views, without the keys of these messages. `backlog` is a
+    /// [`Settlement::oldest_compacted`](super::Settlement::oldest_compacted).
     pub async fn compare(
         self,
         topics: &Compaction,

@@ -69,7 +69,7 @@ pub use self::report::{Settled, Settlement};
 #[doc(hidden)]
 pub use self::round_trip::RoundTrip;
 
-// Public for the other crates, the tests and released programs, but not in the reference.
+// Public for the other crates and the tests, but not in the reference.
 #[doc(hidden)]
 pub use self::origin::TopicStart;
 #[doc(hidden)]

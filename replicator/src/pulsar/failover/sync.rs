@@ -111,18 +111,6 @@ impl SubscriptionSync {
         self.state.machines.values_mut().for_each(Machine::unlimit);
     }
 
-    /// Makes the following calls carry individual acknowledgements too.
-    #[doc(hidden)]
-    pub fn carry_individual_acks(&mut self) {
-        self.purpose.carries_individual = true;
-    }
-
-    /// Makes the following calls compare the subscriptions without changing them.
-    #[doc(hidden)]
-    pub fn only_observe(&mut self) {
-        self.purpose.is_read_only = true;
-    }
-
     /// The applications that use the remote's topic.
     #[doc(hidden)]
     pub async fn clients(&mut self) -> Result<Clients, PulsarError> {

@@ -12,7 +12,9 @@ use crate::pulsar::client::connection::{Connection, Heard, Seat};
 use crate::pulsar::client::consumer::{EXCLUSIVE, FAILOVER, KEY_SHARED, SHARED, Subscribe};
 use crate::pulsar::client::error::PulsarError;
 use crate::pulsar::wire::{MessageId, ServerError};
-use crate::text_cause::TextCause;
+
+pub(crate) const UNREADABLE_HISTORY: &str = "the broker lets no client read the compacted history of a terminated \
+    topic that has no ledger; select only the other topics, or give the history up with georepl clear";
 
 /// The fixed part of a non-durable subscription's name.
 pub(crate) const READER: &str = "georepl-reader";
@@ -90,7 +92,7 @@ impl<'a> Subscriber<'a> {
                     false => Ok(seat),
                     true if self.read_compacted => {
                         self.is_history_unreadable = true;
-                        Err(PulsarError::Unfit(TextCause::UnreadableHistory.to_string()))
+                        Err(PulsarError::Unfit(UNREADABLE_HISTORY.into()))
                     }
                     true => result,
                 };

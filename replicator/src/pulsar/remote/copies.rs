@@ -34,7 +34,7 @@ impl PulsarRemote {
         // Reading needs no admin API.
         let mut found = Vec::from_iter(self.hiding(topic).await.ok().flatten());
         match self.partitions(root(topic)).await? {
-            None => found.push(Self::NO_TOPIC.to_owned()),
+            None => found.push(TextCause::NoRemoteTopic.to_string()),
             Some(there) if will_copy && (1..partitions).contains(&there) => {}
 Some(there) if there != partitions => found.push(format!(
                 "the topic has {partitions} partitions at the source and {there} at the remote, so a \
@@ -46,10 +46,6 @@ Some(there) if there != partitions => found.push(format!(
         found.extend(self.compare_schemas(topic, &used.unwrap_or_default(), will_copy).await?);
         Ok(found)
     }
-
-    /// One of the [differences](verify::CopyReader::differences).
-    #[doc(hidden)]
-    pub const NO_TOPIC: &str = TextCause::NoRemoteTopic.wording();
 
     /// Whether a topic or a partition exists. It fails if the namespace is missing.
     #[doc(hidden)]

@@ -16,7 +16,6 @@ use crate::pulsar::client::connection::Connection;
 use crate::pulsar::client::error::{PulsarError, Remedy};
 use crate::pulsar::wire::{self, Packets, Schema, ServerError};
 use crate::schema::{SchemaError, look_up};
-use crate::text_cause::TextCause;
 
 impl PulsarRemote {
     /// Registers the source's schemas that the topic lacks, whether or not a message uses them.
@@ -293,7 +292,9 @@ async fn register(
         Err(error) if error.remedy() == Remedy::RetryEntry => {
             let is_incompatible = !error.says(Phrase::AutoUpdateDisabled);
             let remedy = match is_incompatible {
-                true => TextCause::IncompatibleSchema.wording(),
+                true => {
+                    "after a breaking change, set the remote's schemaCompatibilityStrategy to ALWAYS_COMPATIBLE"
+                }
                 false => "set the remote's isAllowAutoUpdateSchema to true",
             };
             let message = format!("the remote rejected its schema: {error}; {remedy} for the copy");

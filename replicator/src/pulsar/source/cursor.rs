@@ -195,19 +195,10 @@ impl PulsarCursor {
         session.as_ref().map(|session| session.record.notes.clone()).unwrap_or_default()
     }
 
-    /// Stores or removes a short note. Each change is a write to Pulsar's metadata store.
+    /// Stores or removes short notes, in one write to Pulsar's metadata store.
     ///
     /// # Errors
     /// [`CursorError`]; the cursor is then closed.
-    pub async fn set_note(&self, key: &str, note: Option<String>) -> Result<(), CursorError> {
-        if self.notes().await.get(key) == note.as_ref() {
-            return Ok(());
-        }
-        self.set_notes(vec![(key, note)]).await
-    }
-
-    /// Stores or removes several notes in one write.
-    #[doc(hidden)]
     pub async fn set_notes(&self, notes: Vec<(&str, Option<String>)>) -> Result<(), CursorError> {
         if notes.is_empty() {
             return Ok(());

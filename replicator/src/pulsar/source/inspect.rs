@@ -53,7 +53,7 @@ pub struct AnchorState {
     pub gap: Option<Gap>,
     /// The replicator's state.
     pub progress: Progress,
-    /// See [`PulsarCursor::set_note`](super::PulsarCursor::set_note).
+    /// See [`PulsarCursor::set_notes`](super::PulsarCursor::set_notes).
     pub notes: BTreeMap<String, String>,
 }
 

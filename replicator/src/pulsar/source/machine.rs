@@ -192,7 +192,7 @@ pub enum Question {
     Survey,
     /// Answer with [`Machine::reader_is_at`].
     MarkDelete,
-    /// Whether this entry is a marker or is aborted. Answer with [`Machine::inspected`].
+    /// Whether this entry is a marker or is aborted. Answer with [`Machine::examined`].
     IsWithheld(Position),
     /// Whether messages after our place may have expired. Answer with [`Machine::expiry_known`].
     Expiry,
@@ -463,15 +463,7 @@ impl<E> Machine<E> {
         }
     }
 
-    /// Answers [`Question::IsWithheld`]. An entry that cannot be read is not withheld.
-    pub fn inspected(&mut self, entry: Position, is_withheld: bool) {
-        self.examined(
-            entry,
-            if is_withheld { Inspection::Withheld } else { Inspection::Deliverable },
-        );
-    }
-
-    /// Answers [`Question::IsWithheld`] in more detail.
+    /// Answers [`Question::IsWithheld`].
     #[doc(hidden)]
     pub fn examined(&mut self, entry: Position, found: Inspection) {
         match found {

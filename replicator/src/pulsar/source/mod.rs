@@ -67,9 +67,10 @@ use super::client::admin::{Admin, InternalStats};
 use super::client::broker_text::Phrase;
 pub use super::client::finding::Checked;
 use super::client::ledgers::{ORIGIN, id_before, id_or_earliest, place_after};
+use crate::pulsar::read::subscription::UNREADABLE_HISTORY;
 use crate::text_cause::TextCause;
 
-// Public for the other crates, the tests and released programs, but not in the reference.
+// Public for the other crates and the tests, but not in the reference.
 #[doc(hidden)]
 pub use self::anchor::Begin;
 #[doc(hidden)]
@@ -382,7 +383,7 @@ impl PulsarSource {
             return Ok(scan(self.reader(topic, after).await?));
         }
         let is_history = move |it: &Item<Stored>| matches!(it, Item::Entry((at, _)) if Place::before(*at) < start);
-        let unreadable = || PulsarError::Unfit(TextCause::UnreadableHistory.to_string());
+        let unreadable = || PulsarError::Unfit(UNREADABLE_HISTORY.into());
         let history = self.history_reader(topic, place).await?.ok_or_else(unreadable)?.into_scan();
         let history = history
             .map_ok(move |batch| Vec::from_iter(batch.into_iter().filter(is_history)))

@@ -243,7 +243,14 @@ mod tests {
                 "received": [{ "peer": "north", "last_arrival": index * 1_000 }],
             })
         });
-        let report = json!({ "region": "west", "healthy": true, "bookies": [], "topics": topics });
+        let report = json!({
+            "region": "west",
+            "healthy": true,
+            "bookies": [],
+            "topics": topics,
+            "under_replicated_ledgers": [],
+            "warnings": [],
+        });
         let mut out = Vec::new();
         write(&mut out, &serde_json::from_value(report).unwrap(), &View::new(None, false)).unwrap();
         let text = String::from_utf8(out).unwrap();

@@ -8,11 +8,10 @@ use hyper::{Method, StatusCode};
 use crate::pulsar::client::broker_text::Phrase;
 use crate::pulsar::client::error::{PulsarError, one_line};
 use crate::pulsar::wire::ServerError;
-use crate::text_cause::TextCause;
 
 /// What a 401 without a reason means. A broker gives one for a missing permission.
-#[doc(hidden)]
-pub const NOT_LOGGED_IN: &str = TextCause::NotLoggedIn.wording();
+const NOT_LOGGED_IN: &str =
+    "the token is missing, invalid or expired, or a client certificate needs an https URL";
 const UNLOAD_TIME: Duration = Duration::from_secs(2);
 
 /// The failure of an admin request. Public methods convert it to a [`PulsarError`].

@@ -11,7 +11,6 @@ mod paths;
 mod policies;
 mod policy_values;
 mod reading;
-pub mod readings;
 #[cfg(test)]
 pub(crate) mod samples;
 mod scalable;
@@ -29,7 +28,6 @@ use serde_json::Value;
 use tokio::sync::Semaphore;
 
 pub(crate) use self::broker::{BATCH_INDEX_ACKS, BrokerSettings};
-pub use self::error::NOT_LOGGED_IN;
 pub(crate) use self::error::{AdminError, found, offered, permitted};
 pub(crate) use self::internal_stats::{
     COMPACTION_CURSOR, ClosedLedger, CursorStats, InternalStats,

@@ -1,4 +1,4 @@
-//! What georepl's own replications and cut-overs ask of a sync, beyond its released methods.
+//! What georepl's own replications and cut-overs ask of a sync, beyond its documented methods.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Deref, DerefMut};
@@ -115,7 +115,8 @@ impl PartitionSync {
         self.0.clients_in(reading).await
     }
 
-    /// As [`SubscriptionSync::remote_state`]. It discards a reading of the source that is too old for that.
+    /// `None` if the remote lacks the topic. Call it before reading the positions for [`settle`](Self::settle).
+    /// It discards a reading of the source that is too old for that.
     pub async fn remote_state(
         &mut self,
         source: Option<&Positions>,
@@ -142,7 +143,10 @@ impl PartitionSync {
         std::mem::take(&mut self.0.state.acknowledged)
     }
 
-    /// As [`SubscriptionSync::settle`].
+    /// The sync of a cut-over. A further call reads only the new entries.
+    ///
+    /// It also carries individual and batch acknowledgements, unless the applications are running. It leaves the
+    /// batches of the subscriptions that are in use alone, because reading them would disturb a consumer.
     pub async fn settle(
         &mut self,
         positions: &Positions,
@@ -167,16 +171,7 @@ impl DerefMut for PartitionSync {
     }
 }
 
-#[doc(hidden)]
 impl SubscriptionSync {
-    /// `None` if the remote lacks the topic. Call it before reading the positions for [`settle`](Self::settle).
-    pub async fn remote_state(
-        &mut self,
-        source: Option<&Positions>,
-    ) -> Result<Option<RemoteState>, PulsarError> {
-        self.remote_state_in(source, &mut Readings::default()).await
-    }
-
     async fn remote_state_in(
         &mut self,
         source: Option<&Positions>,
@@ -211,25 +206,6 @@ impl SubscriptionSync {
             start: stats.ledgers.start(),
             departures,
         }))
-    }
-
-    /// The sync of a cut-over. A further call reads only the new entries.
-    ///
-    /// It also carries individual and batch acknowledgements, unless the migration `is_live`. It leaves the batches of the
-    /// subscriptions that are `in_use` alone, because reading them would disturb a consumer.
-    pub async fn settle(
-        &mut self,
-        positions: &Positions,
-        synced: &mut BTreeMap<String, Synced>,
-        in_use: &[String],
-        is_live: bool,
-    ) -> Result<Settlement, PulsarError> {
-        self.examine_everything();
-        self.purpose.is_cutover = true;
-        let (first_sync, readings) = (self.state.found.foreign.first, &Readings::default());
-        let applications = if is_live { Applications::Running } else { Applications::Stopped };
-        self.settle_in(positions, synced, Conditions { applications, in_use, first_sync, readings })
-            .await
     }
 
     async fn settle_in(
@@ -268,6 +244,7 @@ impl SubscriptionSync {
     }
 
     /// Records GO in the remote's topic. That ends every replication's sync of the settled subscriptions.
+    #[doc(hidden)]
     pub async fn record_go(
         &self,
         settlement: &Settlement,

@@ -1,6 +1,6 @@
 //! The first and the last step of a transfer to Pulsar.
 
-use georepl_replicator::pulsar::{Doomed, PulsarRemote, Threat};
+use georepl_replicator::pulsar::{PulsarRemote, Threat};
 
 use super::policies;
 use crate::error::Error;
@@ -36,17 +36,20 @@ pub(crate) async fn check_kept(
         )],
         threats => threats?,
     };
+    let note_expiry = |notice| {
+        job.replication.add_notice(notice);
+        job.replication
+            .update_pulsar(|state| state.expiry_checked = Some(std::time::Instant::now()));
+    };
     for threat in threats {
-        match Doomed::from(threat) {
-            Doomed::Backlog(cause) => return Err(Error::other(cause)),
-            Doomed::Risk(notice) => job.replication.add_notice(notice),
-            Doomed::Expiry(notice) => {
-                job.replication.add_notice(notice);
-                job.replication
-                    .update_pulsar(|it| it.expiry_checked = Some(std::time::Instant::now()));
-            }
+        match threat {
+            Threat::Backlog(cause) => return Err(Error::other(cause)),
+            Threat::Unretained(notice) => job.replication.add_notice(notice),
+            Threat::UnknownTtl => job.replication.add_notice(Threat::UNKNOWN_TTL),
+            Threat::Expiry(notice) => note_expiry(notice),
+            Threat::IdleExpiry => note_expiry(Threat::IDLE_EXPIRY),
             // That is the normal state of a long replication.
-            Doomed::History(_) => {}
+            Threat::History(_) => {}
         }
     }
     Ok(())
