@@ -26,9 +26,9 @@ pub(crate) const RESTORES: &str = "restore.unfinished";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RunOptions {
-    /// The topic's name at the remote. Earlier releases may not have stored it.
+    /// The topic's name at the remote. `None` if it is unknown.
     pub(crate) topic: Option<String>,
-    /// The mapping that has given it that name, as `FROM=TO`. Releases before 0.1.5 stored none.
+    /// The mapping that has given it that name, as `FROM=TO`. `None` if it has none, or if that is unknown.
     pub(crate) rename: Option<String>,
     /// The options of an earlier run that a later one has left out, each as it is typed.
     pub(crate) dropped: BTreeSet<String>,

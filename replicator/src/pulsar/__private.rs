@@ -111,7 +111,7 @@ pub async fn copies_from(
     }
 }
 
-/// False in the backups that 0.1.3 made of a broker whose stats lack the time.
+/// False if a backup has not recorded when its source's topic was created.
 pub const fn has_creation_time(topic: &TopicStart) -> bool {
     topic.created_ms > 0
 }

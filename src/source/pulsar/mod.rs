@@ -194,7 +194,7 @@ impl TopicSource for ClusterSource {
             origins.originals(remote).first().map(|name| format!("{name}{}", &topic[root.len()..]));
         let moved = Trace::at_source(&self.0, topic).moved_from(remote).await?;
         let has_moved = moved.is_some();
-        // An earlier release has not marked the topic.
+        // Without a mark, the record of a move may name the original.
         Ok(marked.or_else(|| Some(moved?.topic)).map(|topic| super::Original { topic, has_moved }))
     }
 

@@ -420,16 +420,18 @@ mod tests {
     }
 
     #[test]
-    fn notes_of_release_0_1_4_are_all_known() {
-        let notes = Notes::parse(&notes_of("0.1.4"));
-        assert!(notes.will_compact && notes.copies.is_some());
-        assert_ne!(notes.after_switch, Activity::default());
-        assert_eq!(notes.unknown, BTreeMap::new());
+    fn notes_of_releases_0_1_4_and_0_1_5_are_all_known() {
+        for stored in ["0.1.4", "0.1.5"].map(notes_of) {
+            let notes = Notes::parse(&stored);
+            assert!(notes.will_compact && notes.copies.is_some());
+            assert_ne!(notes.after_switch, Activity::default());
+            assert_eq!(notes.unknown, BTreeMap::new());
+        }
     }
 
     #[test]
     fn notes_of_releases_are_written_unchanged() {
-        for stored in ["0.1.2", "0.1.3", "0.1.4"].map(notes_of) {
+        for stored in ["0.1.2", "0.1.3", "0.1.4", "0.1.5"].map(notes_of) {
             let written = Notes::parse(&stored).changes_since(Notes::default()).into_iter();
             assert_eq!(
                 BTreeMap::from_iter(written.map(|(key, text)| (key.to_owned(), text.unwrap()))),

@@ -56,7 +56,7 @@ pub(super) struct Move {
     /// At the source.
     #[serde(flatten)]
     pub(super) usage: Usage,
-    /// At the remote, with the time of the move as its `flow_ms`. Release 0.1.3 did not store it.
+    /// At the remote, with the time of the move as its `flow_ms`. `None` if that is unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) remote: Option<Usage>,
     /// A move back has followed. Only a failover needs this, because it cannot compare the numbers.
@@ -72,8 +72,8 @@ pub struct Usage {
     pub(super) backlog: i64,
     /// When a consumer had last asked for messages. At the remote and in a failover, the time of the move.
     flow_ms: u64,
-    /// Beside the time of a move, the value that a broker's later time is compared with. Releases before 0.1.5 lack it,
-    /// and took the time of the move from georepl's own clock.
+    /// Beside the time of a move, the value that a broker's later time is compared with. Without it, the time of the
+    /// move counts as one of georepl's own clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     broker_ms: Option<u64>,
 }
@@ -190,14 +190,31 @@ impl Arrival {
     /// By the old cluster's name. A record that this release cannot read proves nothing.
     pub(super) fn all_in(properties: &Value) -> BTreeMap<String, Self> {
         let parse = |(key, value): (&String, &Value)| {
-            let cluster = key.strip_prefix(PROPERTY)?;
-            let arrival: Self = serde_json::from_str(value.as_str()?).ok()?;
-            (arrival.format == FORMAT).then(|| (cluster.to_owned(), arrival))
+            Some((key.strip_prefix(PROPERTY)?.to_owned(), Self::decode(value.as_str()?)?))
         };
         properties.as_object().into_iter().flatten().filter_map(parse).collect()
     }
 
-    /// Release 0.1.3 stored 0 for a broker whose stats lack the time.
+    /// Converts the records of earlier releases. A role may be read-only, so they can stay in Pulsar for ever.
+    ///
+    /// | Release | Lacks | Read as |
+    /// |---|---|---|
+    /// | 0.1.3 | `switch` | The latest move of a subscription that has moved with the producers |
+    /// | 0.1.3 | `remote` of a move | Unknown |
+    /// | 0.1.3 | `created_ms` of a broker whose stats lack it | 0, which is unknown |
+    /// | 0.1.3, 0.1.4 | `broker_ms` | A time of georepl's own clock |
+    pub(super) fn decode(stored: &str) -> Option<Self> {
+        let record = serde_json::from_str(stored).ok();
+        let mut record: Self = record.filter(|record: &Self| record.format == FORMAT)?;
+        if record.switch.is_none() {
+            let with_producers =
+                record.moves.values().filter(|moved| !moved.is_early && moved.remote.is_none());
+            record.switch = with_producers.max_by_key(|moved| moved.number).copied();
+        }
+        Some(record)
+    }
+
+    /// A record without a creation time is from any topic of that name.
     pub(super) fn is_from(&self, topic: &str, created_ms: u64) -> bool {
         self.topic == topic && [0, created_ms].contains(&self.created_ms)
     }
@@ -223,29 +240,45 @@ mod tests {
     /// Format 1. Every later release must read it.
     const STORED: &str = r#"{"format":1,"topic":"persistent://a/b/c","created_ms":7,"end":"3:9","subscriptions":{"earlier":"3:4","stayed":null},"copies_end":"8:9","moves":{"earlier":{"number":1,"is_early":true,"end":"3:4","backlog":2,"flow_ms":9}}}"#;
 
-    #[test]
-    fn record_of_release_0_1_3_is_read_whole() {
-        let file = "/../tests/fixtures/released/0.1.3/cutover.json";
-        let stored = std::fs::read_to_string(env!("CARGO_MANIFEST_DIR").to_owned() + file).unwrap();
-        let arrival = &Arrival::all_in(&json!({"georepl.moved-from.west": stored}))["west"];
-        assert!(arrival.has_moved("billing"));
-        assert_eq!(arrival.moves["audit"].usage.backlog, 3);
-        assert_eq!(json!(arrival).to_string(), stored);
+    fn fixture(name: &str) -> String {
+        let fixtures = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/fixtures/released");
+        std::fs::read_to_string(format!("{fixtures}/{name}")).unwrap()
     }
 
     #[test]
-    fn go_and_failover_of_release_0_1_4_are_read_whole() {
-        let read = |file: &str| {
-            let fixtures = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/fixtures/released");
-            std::fs::read_to_string(format!("{fixtures}/0.1.4/{file}")).unwrap()
-        };
-        let go = json!({"georepl.moved-from.west": read("cutover.json")});
-        let failover = read("failover.json").parse::<Value>().unwrap()["topic"].take();
-        for (properties, is_failover) in [(go, false), (failover, true)] {
-            let arrival = &Arrival::all_in(&properties)["west"];
-            assert_eq!(arrival.switch.unwrap().is_failover(), is_failover);
-            assert!(arrival.moves["keep"].remote.is_some());
-            assert_eq!(json!(arrival).to_string(), properties["georepl.moved-from.west"]);
+    fn record_of_release_0_1_3_is_read_whole_and_gets_its_switch() {
+        let stored = fixture("0.1.3/cutover.json");
+        let arrival = Arrival::decode(&stored).unwrap();
+        assert!(arrival.has_moved("billing"));
+        assert_eq!(arrival.moves["audit"].usage.backlog, 3);
+        let switch = arrival.switch.unwrap();
+        assert_eq!((switch.number, switch.usage.end, switch.remote), (1, arrival.end, None));
+
+        assert_eq!(Arrival::decode(&json!(arrival).to_string()).as_ref(), Some(&arrival));
+        assert_eq!(json!(Arrival { switch: None, ..arrival }).to_string(), stored);
+    }
+
+    #[test]
+    fn record_gets_no_switch_from_early_moves_or_from_those_that_have_the_remotes_side() {
+        assert_eq!(Arrival::decode(STORED).unwrap().switch, None);
+        let go = Arrival::decode(&fixture("0.1.4/cutover.json")).unwrap();
+        let without_switch = json!(Arrival { switch: None, ..go }).to_string();
+        assert_eq!(Arrival::decode(&without_switch).unwrap().switch, None);
+    }
+
+    #[test]
+    fn go_and_failover_of_releases_are_read_whole() {
+        for (release, has_broker_time) in [("0.1.4", false), ("0.1.5", true)] {
+            let go =
+                json!({"georepl.moved-from.west": fixture(&format!("{release}/cutover.json"))});
+            let mut failover: Value = fixture(&format!("{release}/failover.json")).parse().unwrap();
+            for (properties, is_failover) in [(go, false), (failover["topic"].take(), true)] {
+                let arrival = &Arrival::all_in(&properties)["west"];
+                assert_eq!(arrival.switch.unwrap().is_failover(), is_failover);
+                let remote = arrival.moves["keep"].remote.unwrap();
+                assert_eq!(remote.broker_ms.is_some(), has_broker_time, "{release}");
+                assert_eq!(json!(arrival).to_string(), properties["georepl.moved-from.west"]);
+            }
         }
     }
 

@@ -294,17 +294,13 @@ pub(super) fn after_late_topic(topic: &str, remote: &Usages, has_skipped: bool) 
 
 /// The producers' move, for a caller that has only the remote's record. `None` once a move back has marked it.
 pub(super) fn recorded_switch(record: &Arrival) -> Option<Move> {
-    last(record, Subject::Producers).filter(|moved| !moved.has_returned)
+    record.switch.filter(|moved| !moved.has_returned)
 }
 
 fn last(record: &Arrival, subject: Subject<'_>) -> Option<Move> {
     match subject {
         Subject::Subscription(name) => record.moves.get(name).copied(),
-        // Release 0.1.3 recorded only the subscriptions that moved with them.
-        Subject::Producers => record.switch.or_else(|| {
-            let released = record.moves.values().filter(|it| !it.is_early && it.remote.is_none());
-            released.max_by_key(|it| it.number).copied()
-        }),
+        Subject::Producers => record.switch,
     }
 }
 

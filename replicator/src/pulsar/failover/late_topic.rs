@@ -176,12 +176,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn property_of_release_0_1_4_is_read() {
-        let file = "/../tests/fixtures/released/0.1.4/failover.json";
-        let stored = std::fs::read_to_string(env!("CARGO_MANIFEST_DIR").to_owned() + file).unwrap();
-        let stored: serde_json::Value = stored.parse().unwrap();
-        let property = stored["namespace"][format!("{PROPERTY}west")].as_str().unwrap();
-        let Sibling { topic, remote_topic } = serde_json::from_str(property).unwrap();
-        assert_eq!([topic, remote_topic], ["persistent://public/standby/orders"; 2]);
+    fn properties_of_releases_are_read() {
+        let fixtures = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/fixtures/released");
+        for release in ["0.1.4", "0.1.5"] {
+            let stored =
+                std::fs::read_to_string(format!("{fixtures}/{release}/failover.json")).unwrap();
+            let stored: serde_json::Value = stored.parse().unwrap();
+            let property = stored["namespace"][format!("{PROPERTY}west")].as_str().unwrap();
+            let Sibling { topic, remote_topic } = serde_json::from_str(property).unwrap();
+            assert_eq!([topic, remote_topic], ["persistent://public/standby/orders"; 2]);
+        }
     }
 }

@@ -10,7 +10,7 @@ use crate::verify::{Provenance, Route};
 /// When a source topic was created, and where its retained entries start. The default is unknown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicStart {
-    /// In Unix milliseconds. 0 is unknown, as in the records that 0.1.3 made of older brokers.
+    /// In Unix milliseconds. 0 is unknown.
     pub(crate) created_ms: u64,
     #[serde(default, with = "place_text", skip_serializing_if = "Option::is_none")]
     pub(super) retained_from: Option<Place>,

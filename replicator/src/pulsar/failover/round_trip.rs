@@ -93,8 +93,7 @@ impl RoundTrip {
         let arrival = self.remote.arrivals(&stats).await?.remove(&self.sender);
         // Without a move back, a copy after the switch came from an anchor that is missing now.
         let end = |record: Arrival| {
-            let switch = recorded_switch(&record).filter(|_| record.switch.is_some());
-            switch.map_or(record.end, |switch| switch.usage.end).place()
+            recorded_switch(&record).map_or(record.end, |switch| switch.usage.end).place()
         };
         Ok(arrival.filter(|it| it.is_from(&self.source.name, created_ms)).map(end))
     }

@@ -33,7 +33,7 @@ pub enum Objection {
     Consumed,
     /// A consumer has got messages, and may have acknowledged a part of a batch.
     Received,
-    /// A trim, an unload, a deletion or an earlier release's record hides what has happened since.
+    /// A trim, an unload, a deletion or an incomplete record hides what has happened since.
     Hidden,
     /// The source's backlog was cleared or deleted, and the sync would carry that.
     Cleared,

@@ -28,7 +28,7 @@ impl Origins {
     pub async fn read(policies: &Policies, resource: &Resource) -> Result<Self, PulsarError> {
         let properties = policies.admin().find(&format!("{}/properties", resource.path()?)).await?;
         let parse = |(key, value): (&String, &Value)| {
-            Some((key.clone(), serde_json::from_str(value.as_str()?).ok()?))
+            Some((key.clone(), Provenance::decode(value.as_str()?)?))
         };
         let properties = properties.unwrap_or_default();
         let records = entries(&properties).filter_map(parse).collect();
@@ -39,7 +39,7 @@ impl Origins {
         self.records.get(&origin.key(&self.resource))
     }
 
-    /// Whether any release has synced the resource from this origin.
+    /// Whether a replication has synced the resource from this origin.
     pub fn knows(&self, origin: Origin<'_>) -> bool {
         self.record(origin).is_some()
     }
@@ -49,7 +49,7 @@ impl Origins {
         self.record(origin).is_some_and(|record| record.is_shared)
     }
 
-    /// The names that the resource has in the cluster. Releases before 0.1.5 stored none.
+    /// The names that the resource has in the cluster. A record may lack its original.
     pub fn originals(&self, cluster: &str) -> Vec<&str> {
         let is_from_cluster = |key: &str, original: &str| {
             let original = match self.resource {

@@ -29,8 +29,8 @@ pub(super) struct Provenance {
     /// The ID of the source's resource. A backup has none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) source: Option<String>,
-    /// The name of the source's namespace or topic. A namespace whose record an earlier release has
-    /// created never gets it, because that release has not marked the topics.
+    /// The name of the source's namespace or topic. In a namespace, it also says that the topics are marked.
+    /// An existing record of a namespace therefore never gets it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) original: Option<String>,
     /// An operator has let the policies apply to the namespace's other topics too.
@@ -41,7 +41,7 @@ pub(super) struct Provenance {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) writing: BTreeMap<String, Vec<String>>,
     /// The source's values that wait for a switch, or that one has released. A namespace stores an empty list
-    /// too, because release 0.1.3 stored none.
+    /// too, because `None` means that they are unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) waiting: Option<Settings>,
 }
@@ -58,6 +58,18 @@ pub struct Live {
     received: Vec<String>,
 }
 
+impl Provenance {
+    /// The fields that an earlier release lacks are unknown, so its records need no conversion.
+    ///
+    /// | Releases | Lack |
+    /// |---|---|
+    /// | Up to 0.1.3 | `waiting` |
+    /// | Up to 0.1.4 | `original` and `is_shared` |
+    pub(super) fn decode(stored: &str) -> Option<Self> {
+        serde_json::from_str(stored).ok()
+    }
+}
+
 impl State {
     pub(super) fn id(&self) -> Option<&String> {
         self.own.get(ID)
@@ -65,7 +77,7 @@ impl State {
 
     /// An unreadable record claims nothing.
     pub(super) fn provenance(&self, key: &str) -> Provenance {
-        self.own.get(key).and_then(|it| serde_json::from_str(it).ok()).unwrap_or_default()
+        self.own.get(key).and_then(|stored| Provenance::decode(stored)).unwrap_or_default()
     }
 
     /// The record's claims, with those of the writes that have happened.
@@ -232,7 +244,7 @@ mod tests {
     #[test]
     fn records_of_releases_still_claim_their_values() {
         let fixtures = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/fixtures/released");
-        for release in ["0.1.2", "0.1.3", "0.1.4"] {
+        for release in ["0.1.2", "0.1.3", "0.1.4", "0.1.5"] {
             let stored =
                 std::fs::read_to_string(format!("{fixtures}/{release}/provenance.json")).unwrap();
             let state = State { own: [("k".into(), stored)].into(), ..State::default() };
@@ -242,12 +254,19 @@ mod tests {
     }
 
     #[test]
-    fn record_of_release_0_1_4_has_its_waiting_values() {
-        let file = "/../tests/fixtures/released/0.1.4/provenance.json";
-        let stored = std::fs::read_to_string(env!("CARGO_MANIFEST_DIR").to_owned() + file).unwrap();
-        let record: Provenance = serde_json::from_str(&stored).unwrap();
-        assert_eq!(json!(record.waiting), json!({"messageTTL": 86_400}));
-        assert_eq!(json!(record).to_string(), stored);
+    fn records_of_releases_have_their_waiting_values_and_original_or_leave_them_unknown() {
+        let fixtures = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/fixtures/released");
+        let ttl = json!({"messageTTL": 86_400});
+        for (release, waiting, has_original) in
+            [("0.1.3", &json!(null), false), ("0.1.4", &ttl, false), ("0.1.5", &ttl, true)]
+        {
+            let stored =
+                std::fs::read_to_string(format!("{fixtures}/{release}/provenance.json")).unwrap();
+            let record = Provenance::decode(&stored).unwrap();
+            assert_eq!(&json!(record.waiting), waiting, "{release}");
+            assert_eq!(record.original.is_some(), has_original, "{release}");
+            assert_eq!(json!(record).to_string(), stored);
+        }
     }
 
     /// Every later release must read it.

@@ -35,7 +35,7 @@ impl Waiting {
         })
     }
 
-    /// Whether any release has copied that source's policies.
+    /// Whether a replication has copied that source's policies.
     pub fn knows_source(&self) -> bool {
         self.state.own.contains_key(&self.key)
     }

@@ -18,8 +18,7 @@ use crate::manager::remote::Remote;
 
 const CONCURRENT_RESOURCES: usize = 16;
 const NOT_STORED: &str = "unknown, so set the TTL, the backlog quotas and the rate limits at the remote yourself; \
-    the replication lacks --policies, or is older than 0.1.4; upgrade such a one before the source returns, \
-    because it can ignore the failover and empty the remote's backlogs";
+    the replication has not stored them, for example because it lacks --policies";
 const SHARED: &str = "never copied, because the remote's namespace also has other topics; the applications \
     lack the grants and the policies of the source's namespace, so set those on each of their topics";
 

@@ -122,12 +122,10 @@ fn stored_failover_is_stable() {
 fn go_of_release_0_1_3_has_moved_the_producers_and_can_be_undone() {
     let file =
         concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/fixtures/released/0.1.3/cutover.json");
-    let custody = Custody {
-        forth: serde_json::from_slice(&std::fs::read(file).unwrap()).unwrap(),
-        back: None,
-    };
+    let custody =
+        Custody { forth: Arrival::decode(&std::fs::read_to_string(file).unwrap()), back: None };
     assert!(custody.moved(Subject::Producers).is_some());
-    assert!(custody.after_undo(Stage::Switch).moved(Subject::Producers).is_none());
+    assert_eq!(custody.after_undo(Stage::Switch).forth, None);
 }
 
 #[test]
