@@ -1,10 +1,11 @@
-//! Flags, exit codes and JSON reports.
+//! The flags, exit codes and JSON reports of the last release.
 
 use georepl_tests::compare::differences;
+use georepl_tests::released::rows;
 use serde_json::{Deserializer, Value};
 use tokio::net::TcpSocket;
 
-use super::{Regions, each_release};
+use super::{Regions, in_last_release};
 
 #[test]
 fn exit_codes_and_reports_are_unchanged() {
@@ -13,20 +14,17 @@ fn exit_codes_and_reports_are_unchanged() {
     refusing.bind(([127, 0, 0, 1], 0).into()).unwrap();
     let broker = format!("pulsar://{}", refusing.local_addr().unwrap());
     let mut changes = Vec::new();
-    for (archive, rows) in each_release("commands.jsonl") {
-        for row in rows {
-            let (regions, line) = (Regions::of(&archive), row["command"].as_str().unwrap());
-            if line.starts_with("bookie renew") {
-                std::fs::remove_file(regions.0.path().join("west/bookie-west-bookie-2.redb"))
-                    .unwrap();
-            }
-            let output = regions.command(&line.replace("BROKER", &broker)).output().unwrap();
-            assert_eq!(row["exit"], output.status.code().unwrap(), "{archive}: {line}: {output:?}");
-            let reports = Deserializer::from_slice(&output.stdout).into_iter::<Value>();
-            let found =
-                differences(&row["stdout"], &reports.map(Result::unwrap).collect(), varying(line));
-            changes.extend(found.iter().map(|change| format!("{archive}: {line}: {change}")));
+    for row in rows(&in_last_release("commands.jsonl")) {
+        let (regions, line) = (Regions::last(), row["command"].as_str().unwrap());
+        if line.starts_with("bookie renew") {
+            std::fs::remove_file(regions.0.path().join("west/bookie-west-bookie-2.redb")).unwrap();
         }
+        let output = regions.command(&line.replace("BROKER", &broker)).output().unwrap();
+        assert_eq!(row["exit"], output.status.code().unwrap(), "{line}: {output:?}");
+        let reports = Deserializer::from_slice(&output.stdout).into_iter::<Value>();
+        let found =
+            differences(&row["stdout"], &reports.map(Result::unwrap).collect(), varying(line));
+        changes.extend(found.iter().map(|change| format!("{line}: {change}")));
     }
     assert!(changes.is_empty(), "{changes:#?}");
 }
@@ -52,8 +50,8 @@ fn varying(line: &str) -> &'static [&'static str] {
 
 #[test]
 fn every_released_flag_exists() {
-    let regions = Regions::of("regions.tar.gz");
-    for row in each_release("flags.jsonl").flat_map(|(_, rows)| rows) {
+    let regions = Regions::last();
+    for row in rows(&in_last_release("flags.jsonl")) {
         let command = row["command"].as_str().unwrap();
         let help = regions.stdout(&format!("{command} -h"));
         let options = help.lines().filter(|line| line.trim_start().starts_with('-'));

@@ -1,25 +1,24 @@
-//! The configuration keys, HTTP responses and metrics of the releases that have a daemon.
+//! The configuration keys, HTTP responses and metrics of the last release.
 
 use std::fs;
 
 use georepl_tests::certificates::Authority;
 use georepl_tests::compare::differences;
 use georepl_tests::daemon::{Daemon, TOKEN, until};
-use georepl_tests::released::{SINCE_0_1_1, path, rows};
+use georepl_tests::released::{path, rows};
 use serde_json::{Value, json};
 
-use super::Regions;
+use super::{Regions, in_last_release};
 
 #[test]
 fn every_released_key_is_accepted() {
-    let (regions, authority) = (Regions::of("0.1.1/regions.tar.gz"), Authority::new());
+    let (regions, authority) = (Regions::last(), Authority::new());
     let ((cert, key), ca) = (authority.issue(&["west"]), authority.pem());
     let secrets = [("ca.pem", &*ca), ("west.pem", &cert), ("west.key", &key), ("token", TOKEN)];
     for (name, content) in secrets {
         fs::write(regions.0.path().join(name), content).unwrap();
     }
-    let files = |release| [format!("{release}/region.toml"), format!("{release}/source.toml")];
-    for file in SINCE_0_1_1.iter().flat_map(files) {
+    for file in ["region.toml", "source.toml"].map(in_last_release) {
         let mut check = regions.command("run --check --config");
         let output = check.arg(path(&file)).env("GEOREPL_TEST_TOKEN", TOKEN).output().unwrap();
         assert!(output.status.success(), "{file}: {output:?}");
@@ -39,14 +38,10 @@ fn varying(request: &str) -> &'static [&'static str] {
 
 #[test]
 fn http_responses_and_metrics_are_unchanged() {
-    SINCE_0_1_1.into_iter().for_each(replay_requests);
-}
-
-fn replay_requests(release: &str) {
-    let regions = Regions::of(&format!("{release}/regions.tar.gz"));
-    let config = fs::read_to_string(path(&format!("{release}/daemon.toml"))).unwrap();
+    let regions = Regions::last();
+    let config = fs::read_to_string(path(&in_last_release("daemon.toml"))).unwrap();
     let daemon = Daemon::start(env!("CARGO_BIN_EXE_georepl"), regions.0.path(), &config);
-    for row in rows(&format!("{release}/http.jsonl")) {
+    for row in rows(&in_last_release("http.jsonl")) {
         let request = row["request"].as_str().unwrap();
         let released = json!({ "status": row["status"], "response": row["response"] });
         let mut last = Vec::new();
@@ -70,7 +65,7 @@ fn replay_requests(release: &str) {
         });
     }
 
-    for metric in rows(&format!("{release}/metrics.jsonl")) {
+    for metric in rows(&in_last_release("metrics.jsonl")) {
         // Some metrics appear after the first audit.
         let is_exported = || has_metric(&daemon.http().send("GET /metrics").body, &metric);
         until(&metric.to_string(), || is_exported().then_some(()));

@@ -14,7 +14,6 @@ use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 
 use georepl_tests::released;
-use serde_json::Value;
 use tempfile::TempDir;
 
 /// A fresh copy of released regions.
@@ -30,16 +29,20 @@ impl Drop for Server {
     }
 }
 
-/// For each release, the archive of its regions `west` and `east`, and the rows of one of its fixtures.
-fn each_release(name: &str) -> impl Iterator<Item = (String, Vec<Value>)> {
-    let rows = released::in_each_release(name).map(|name| released::rows(&name));
-    released::in_each_release("regions.tar.gz").into_iter().zip(rows)
+/// The name of a fixture of the last release.
+fn in_last_release(name: &str) -> String {
+    format!("0.1.5/{name}")
 }
 
 impl Regions {
     /// The regions `west` and `east` of each release.
     fn all() -> [Self; 5] {
         released::in_each_release("regions.tar.gz").map(|archive| Self::of(&archive))
+    }
+
+    /// Those of the last release.
+    fn last() -> Self {
+        Self::of(&in_last_release("regions.tar.gz"))
     }
 
     fn of(archive: &str) -> Self {

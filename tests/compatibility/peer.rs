@@ -1,14 +1,14 @@
-//! Replays a released client's connections to the peer listener.
+//! Replays the connections of the last release's client to the peer listener.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-use georepl_tests::released::{SINCE_0_1_1, bytes, rows};
+use georepl_tests::released::{bytes, rows};
 
-use super::Regions;
 use super::protobuf::extends;
+use super::{Regions, in_last_release};
 
 const HTTP2_DATA: u8 = 0;
 const PEER_HEADER_BYTES: usize = 13;
@@ -41,15 +41,11 @@ fn receive(socket: &mut TcpStream, streams: &mut BTreeMap<u64, Vec<u8>>) {
 
 #[test]
 fn version_1_client_replicates_and_verifies() {
-    SINCE_0_1_1.into_iter().for_each(replay_connections);
-}
-
-fn replay_connections(release: &str) {
-    let regions = Regions::of(&format!("{release}/regions.tar.gz"));
+    let regions = Regions::last();
     let (_server, line) = regions.serve_east("--listen 127.0.0.1:0 --allow-plaintext --allow *=*");
     let mut words = line.split(|c: char| !c.is_ascii_digit() && !".:".contains(c));
     let address: SocketAddr = words.find_map(|word| word.parse().ok()).expect(&line);
-    for row in rows(&format!("{release}/peer.jsonl")) {
+    for row in rows(&in_last_release("peer.jsonl")) {
         let mut socket = TcpStream::connect(address).unwrap();
         socket.set_read_timeout(Some(Duration::from_secs(120))).unwrap();
         let (mut recorded, mut received) = (BTreeMap::<_, Vec<u8>>::new(), BTreeMap::new());

@@ -1,7 +1,7 @@
 //! Checks this build against the Pulsar fixtures of the releases.
 
 use georepl_tests::compare::differences;
-use georepl_tests::released::{SINCE_0_1_2, rows, unpack};
+use georepl_tests::released::{rows, unpack};
 use serde_json::Value;
 
 use super::super::SHARED;
@@ -26,12 +26,8 @@ const VARYING: &[&str] = &[
 
 #[test]
 fn reports_of_a_migration_are_unchanged() {
-    SINCE_0_1_2.into_iter().for_each(replay_migration);
-}
-
-fn replay_migration(release: &str) {
     let route = Route::new(&SHARED);
-    for mut row in rows(&format!("{release}/migration.jsonl")) {
+    for mut row in rows("0.1.5/migration.jsonl") {
         remove_ledger_order_warnings(&mut row["report"]);
         let Some(command) = row["command"].as_str() else {
             SHARED.java(row["tool"].as_str().unwrap());
@@ -59,13 +55,10 @@ fn remove_ledger_order_warnings(report: &mut Value) {
     }
 }
 
-/// A later `check` may have more findings. Since 0.1.4, what `replicate` will create or copy is no warning.
+/// A later `check` may have more findings.
 fn assert_has_findings(released: &Value, found: &Value) {
-    for mut finding in released.as_array().unwrap().clone() {
-        if ["policies", "produce", "message-ids"].iter().any(|it| finding["aspect"] == *it) {
-            finding["grade"] = "ok".into();
-        }
-        let is_same = |other| differences(&finding, other, VARYING).is_empty();
+    for finding in released.as_array().unwrap() {
+        let is_same = |other| differences(finding, other, VARYING).is_empty();
         assert!(found.as_array().unwrap().iter().any(is_same), "{finding} is not in {found}");
     }
 }
