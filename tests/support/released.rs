@@ -5,9 +5,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-/// The directories of the releases that have a daemon, peers and a Pulsar source.
-pub const SINCE_0_1_1: [&str; 4] = ["0.1.1", "0.1.2", "0.1.3", "0.1.4"];
-/// Those that also have stored rules, policies and a cut-over.
+/// The directories of the releases that have stored rules, policies and a cut-over.
 pub const SINCE_0_1_2: [&str; 3] = ["0.1.2", "0.1.3", "0.1.4"];
 
 /// The names of a fixture that every release has, oldest first.
