@@ -1,12 +1,11 @@
-//! Restores a remote from this region, and resumes replication from a region that was restored.
+//! Restores a remote from this region.
 
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use georepl_cursor::{Loss, ManagedCursor, ManagedLedger, Position, Progress, StartAt};
+use georepl_cursor::{Loss, ManagedCursor, Position, Progress, StartAt};
 use georepl_replicator::failback::Announcement;
 use georepl_replicator::filter::Scope;
-use georepl_replicator::message::Frame;
 use georepl_replicator::{
     Change, OpenError, OpenedSession, Opening, Reason, RemoteProducer, Replicator, SessionEvents,
     TextCause,
@@ -141,33 +140,4 @@ fn previous(progress: &Progress) -> StartAt {
         }
         _ => StartAt::Earliest,
     }
-}
-
-/// Gives an unused cursor a new incarnation if its remote has restored this topic with version 0.1.1,
-/// which gave the topic no log ID.
-///
-/// That remote still has the watermark of the lost topic, and would report that the source lost
-/// data. It has every restored message, and every local one is new. The incarnation is the time of
-/// the restore: higher than earlier ones, and the same for a cursor that is created again.
-pub(super) async fn resume_after(cursor: &ManagedCursor, remote: &str) -> Result<(), Error> {
-    let progress = cursor.progress();
-    if progress.last_published.is_some() || progress.incarnation > 1 {
-        return Ok(());
-    }
-    let Some(time) = restored_at(cursor.ledger(), remote).await else { return Ok(()) };
-    let begin = |progress: &mut Progress| (progress.incarnation, progress.revision) = (time, 0);
-    cursor.store_progress(begin).await.map_err(Error::other)
-}
-
-/// When a restore from `remote` wrote the topic's first message, in Unix milliseconds. `None` if it
-/// did not, or if that message was trimmed.
-async fn restored_at(ledger: &ManagedLedger, remote: &str) -> Option<u64> {
-    let first = ledger.start();
-    let entry = ledger.read(first, first.plus(1), u64::MAX).await.ok()?.pop()?;
-    let frame = Frame::parse(entry.payload).ok()?;
-    let (facts, stamp) = (frame.facts().ok()?, frame.broker_entry_metadata().ok()??);
-    let is_first = stamp.index? < u64::from(facts.messages());
-    stamp
-        .broker_timestamp
-        .filter(|_| is_first && facts.is_restored() && facts.sender() == Some(remote))
 }

@@ -36,8 +36,7 @@ impl Region {
         }
     }
 
-    /// The region of this name beside this one's directory. Versions up to 0.1.3 stored no address, and
-    /// their `resend` needed none.
+    /// The region of this name beside this one's directory. A backup from before the first replication has no address.
     fn neighbour(&self, name: &str) -> Option<String> {
         let directory = self.disk()?.directory().with_file_name(name);
         (Self::name_in(&directory)? == name).then(|| directory.display().to_string())

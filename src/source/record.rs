@@ -136,8 +136,8 @@ impl Gap {
 pub struct Arrival {
     /// The sending cluster.
     pub peer: String,
-    /// When its last entry was stored, in Unix milliseconds. `None` if it has sent none, or none
-    /// recently to a topic of version 0.1.1.
+    /// When its last entry was stored, in Unix milliseconds. `None` if the cluster has sent none, or if the topic has
+    /// no record of that time.
     pub last_arrival: Option<u64>,
 }
 

@@ -71,8 +71,6 @@ pub(crate) struct History {
 /// What a sender adds to its handshake.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Request {
-    /// False for version 0.1.1, which sends none of these fields and reads no history.
-    pub(super) reads_history: bool,
     /// The instance ID of its region, or 0.
     pub(super) instance: u64,
     /// The log ID of its topic.
@@ -204,18 +202,6 @@ impl History {
         }
     }
 
-    /// For a sender that reads no history: the watermark that its restored messages amount to.
-    pub(crate) fn watermark_for(
-        &self,
-        sender: &str,
-        request: &Request,
-        incarnation: Incarnation,
-    ) -> Option<Watermark> {
-        let Id { position, checksum, .. } =
-            self.restored.last(sender, 0).filter(|_| !request.reads_history)?;
-        Some(Watermark { incarnation, position, checksum: checksum? })
-    }
-
     /// Takes an admitted sender's handshake. Returns whether a restore begins, which must end the
     /// sessions of all other senders.
     pub(crate) fn open(
@@ -254,7 +240,7 @@ impl History {
     }
 
     /// Takes a durable entry at the position `at` or later. An entry may be recorded twice.
-    pub(crate) fn record(&mut self, sender: &str, arrival: &Arrival, at: Position) {
+    pub(crate) fn record(&mut self, (sender, _): (&str, Incarnation), arrival: &Arrival, at: Position) {
         let Arrival { origin, mark, source, is_restored, is_returned } = arrival;
         let raise =
             |(audience, id)| self.marks.raise(&Mark { origin: origin.clone(), audience, id });
@@ -274,7 +260,7 @@ impl History {
             self.tallies.count(origin, id.log, id.position);
             self.tallied = Some(*source);
         }
-        // Version 0.1.1 does not announce its restores, so their end is unknown.
+        // The end of a restore that was not announced is unknown.
         if !is_marked || (*is_restored && !is_restorer && **origin != *sender) {
             self.unidentified.insert(origin.clone());
         }
@@ -390,26 +376,13 @@ impl History {
             first_incarnations: named(FIRST_INCARNATION).collect(),
         }))
     }
-
-    /// For a topic that an earlier version wrote: each sender's watermark is its origin watermark.
-    pub(crate) fn from_watermarks<'a>(
-        senders: impl Iterator<Item = (&'a Arc<str>, Incarnation, Option<Watermark>)>,
-    ) -> Self {
-        let mut history = Self::default();
-        for (sender, incarnation, watermark) in senders {
-            history.first_incarnations.insert(sender.clone(), incarnation.0);
-            if let Some(Watermark { position, checksum, .. }) = watermark {
-                history.record(sender, &Arrival::plain(sender, position, checksum), position);
-            }
-        }
-        history
-    }
 }
 
 impl Request {
     const BEGINS: &str = "begins";
     const FIRST_LOG: &str = "first-log";
     const INSTANCE: &str = "instance";
+    /// Protocol 1 requires this field of a sender that reads the history in the response.
     const VERSION: &str = "version";
     const LOG: &str = "log";
     const TRIMMED: &str = "trimmed";
@@ -419,7 +392,7 @@ impl Request {
     pub(crate) fn to_properties(&self) -> Properties {
         let mut properties = Properties::new();
         let numbers = [
-            (Self::VERSION, self.reads_history.into()),
+            (Self::VERSION, 1),
             (Self::INSTANCE, self.instance),
             (Self::LOG, self.log),
             (Self::FIRST_LOG, self.first_log),
@@ -441,7 +414,6 @@ impl Request {
         let marks = Marks::from_properties(Self::MARK, properties)?;
         Ok(Self {
             instance: properties.get(Self::INSTANCE).map_or(0, |id| id.cast_unsigned()),
-            reads_history: properties.contains_key(Self::VERSION),
             log: properties.get(Self::LOG).map_or(0, |log| log.cast_unsigned()),
             first_log: properties.get(Self::FIRST_LOG).map_or(0, |id| id.cast_unsigned()),
             follows_trimmed: properties.contains_key(Self::TRIMMED),

@@ -308,7 +308,6 @@ impl Request {
         let restoring = last.filter(|last| !is_acknowledged(*last));
         let (begins, follows_trimmed) = (begins.then(announced), begins && follows_trimmed);
         Self {
-            reads_history: true,
             instance,
             log,
             restoring,

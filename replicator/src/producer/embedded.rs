@@ -13,6 +13,7 @@ mod opening;
 mod reporting;
 mod restore;
 mod serving;
+mod upgrade;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -277,7 +278,6 @@ impl EmbeddedTopic {
         let answer = {
             let mut state = self.0.state.lock();
             state.admit(&source.cluster)?;
-            state.rebuild_watermark(&source.cluster, &request, incarnation);
             let answer = state.ask(&source.cluster, session, incarnation, revision)?;
             state.note_request(&source.cluster, &request, now_us);
             answer

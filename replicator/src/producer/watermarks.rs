@@ -73,7 +73,6 @@ pub fn without(names: Vec<String>, except: &[Arc<str>]) -> Vec<Arc<str>> {
 }
 
 async fn by_handshakes(remote: &dyn RemoteProducer, source: Source) -> Result<Received, String> {
-    // Without these fields, a restored topic would rebuild a watermark for version 0.1.1.
     let fields = Request::new(&Progress::default(), (0, 0), |_| true).to_properties();
     let mut session = SessionId::default();
     for _ in 0..HANDSHAKES_MAX {

@@ -11,7 +11,7 @@ use super::record::{Copied, Digest, Item, Series, VerifyError};
 struct Batch {
     #[prost(message, repeated, tag = "1")]
     items: Vec<Record>,
-    /// Version 0.1.1 ignores these.
+    /// The copies of [`Item::Other`].
     #[prost(message, repeated, tag = "2")]
     others: Vec<Other>,
 }

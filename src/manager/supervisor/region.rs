@@ -193,8 +193,8 @@ impl<'a> RegionAttempt<'a> {
             producer = probe.insert(Probe::new(producer, left_out)).clone();
         } else if begins_restore {
             self.begin_restore(&embedded, &cursor).await?;
-        } else if !options.restore && embedded.log_id() == 0 {
-            restore::resume_after(&cursor, remote.name()).await?;
+        } else if !options.restore {
+            embedded.upgrade_cursor(&cursor, remote.name()).await.map_err(Error::other)?;
         }
 
         // A refused restore changes nothing.

@@ -73,7 +73,7 @@ pub(super) async fn conflict(cursor: &ManagedCursor, remote: &str) -> Option<Fin
     if has_conflict(&progress) {
         return Some(finding("the source lost data".to_owned()).remedy(Remedy::Rejoin));
     }
-    // A blocked failback has only its stop record, and so has a conflict that a release before 0.1.5 has found.
+    // A blocked failback has only its stop record.
     let stop = stops::last(&cursor.ledger().properties().await, remote)?;
     let is_conflict = matches!(&*stop.reason?, "remote-ahead" | "cursor-behind" | "stopped");
     (is_conflict && progress.newest_incarnation > progress.incarnation).then(|| finding(stop.why))

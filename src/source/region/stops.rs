@@ -19,7 +19,7 @@ use crate::source::{Stop, age, cut, now_ms};
 pub(crate) fn last(properties: &BTreeMap<String, String>, remote: &str) -> Option<Stop> {
     let (at, why) = parse(properties.get(&property(remote))?)?;
     let name = properties.get(&reason_property(remote)).and_then(|text| parse(text));
-    // Version 0.1.0 replaces only the first property.
+    // A reason with another time belongs to an earlier stop.
     let reason = name.filter(|name| name.0 == at).map(|name| name.1.to_owned());
     Some(Stop { ago: age(at), reason, why: why.to_owned() })
 }

@@ -6,10 +6,7 @@ use georepl::admin::Mode;
 use georepl::cursor::{ManagedLedgerConfig, Retention};
 use georepl::manager::{Rule, Rules, State};
 use georepl::replicator::verify::Report;
-use georepl::replicator::{
-    EventSink, OpenError, OpenedSession, Opening, Poison, RemoteProducer, SessionEvent,
-    SessionEvents, SessionId,
-};
+use georepl::replicator::{Poison, SessionId};
 
 use super::*;
 
@@ -608,45 +605,6 @@ async fn region_that_was_ahead_returns_nothing_over_a_hole() {
     seek_to_earliest(&north, "west").await;
     copy(&north, &west, Options::new()).await;
     assert_eq!(payloads(&west).await, "w1 w5");
-}
-
-/// Sends no failback fields and reads none, like version 0.1.1.
-struct Released(EmbeddedRemote);
-
-struct PassOn(SessionEvents);
-
-impl EventSink for PassOn {
-    fn session_event(&self, _: SessionId, event: SessionEvent) {
-        match event {
-            SessionEvent::Receipts(receipts) => self.0.receipts(receipts),
-            other => self.0.lost(format!("{other:?}")),
-        }
-    }
-}
-
-#[async_trait::async_trait]
-impl RemoteProducer for Released {
-    async fn open(
-        &self,
-        opening: Opening,
-        events: SessionEvents,
-    ) -> Result<OpenedSession, OpenError> {
-        let events = SessionEvents::new(opening.session, Arc::new(PassOn(events)));
-        self.0.open(opening, events).await
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn sender_that_reads_no_history_gets_a_rebuilt_watermark() {
-    let (west, east, north) = (small("west"), small("east"), small("north"));
-    publish_all(&north, "n1 n2").await;
-    copy(&north, &east, Options::new()).await;
-    copy(&east, &west, Options::new().restore()).await;
-    publish(&north, "n3").await;
-    let remote = Remote::new("west", Arc::new(Released(EmbeddedRemote::new(west.clone()))));
-    let manager = Manager::new(north);
-    manager.start(ORDERS, &remote, Options::new()).unwrap().drained().await.unwrap();
-    assert_eq!(payloads(&west).await, "n1 n2 n3");
 }
 
 #[tokio::test(start_paused = true)]

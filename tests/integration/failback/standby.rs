@@ -19,7 +19,7 @@ pub(super) const STANDBY: &str = "standby";
 #[derive(Clone)]
 pub(super) struct Standby {
     state: Arc<Mutex<State>>,
-    /// False for version 0.1.3.
+    /// False for an embedder's own `RemoteProducer`.
     lists_watermarks: bool,
 }
 

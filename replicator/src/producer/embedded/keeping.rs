@@ -24,7 +24,7 @@ use georepl_storage::{Advice, EntryId, LedgerId};
 use tokio::sync::{Mutex, OnceCell};
 
 use super::opening::OpenTopicError;
-use super::{EmbeddedTopic, Inbound, Inner, State};
+use super::{EmbeddedTopic, Inbound, Inner, State, upgrade};
 use crate::failback::History;
 use crate::producer::target::Target;
 use crate::session::{Incarnation, Revision, SessionId, Watermark};
@@ -77,10 +77,9 @@ impl Checkpoint {
     }
 
     fn decode(properties: BTreeMap<String, i64>) -> Result<Self, InvalidSource> {
+        let properties = upgrade::checkpoint(properties)?;
         let sources = from_properties(&properties)?;
-        let watermarks = sources.iter().map(|(name, it)| (name, it.incarnation, it.watermark));
-        let history =
-            history_in(&properties)?.unwrap_or_else(|| History::from_watermarks(watermarks));
+        let history = history_in(&properties)?.unwrap_or_default();
         let arrived = properties.iter().filter_map(|(name, time)| {
             Some((name.strip_prefix(ARRIVED)?.into(), time.cast_unsigned()))
         });
@@ -282,11 +281,10 @@ const ARRIVED: &str = "arrived/";
 const PREFIX: &str = "source/";
 const OWNER: &str = "session.owner";
 const COUNTER: &str = "session.counter";
-const INCARNATION: &str = "incarnation";
+pub(super) const INCARNATION: &str = "incarnation";
 const REVISION: &str = "revision";
-/// Sorted behind [`INCARNATION`]: what an earlier version has kept names none, and is of that one.
-const HELD_INCARNATION: &str = "watermark.incarnation";
-const LEDGER: &str = "watermark.ledger";
+pub(super) const HELD_INCARNATION: &str = "watermark.incarnation";
+pub(super) const LEDGER: &str = "watermark.ledger";
 const ENTRY: &str = "watermark.entry";
 const CHECKSUM: &str = "watermark.checksum";
 
@@ -318,7 +316,7 @@ fn to_properties(sources: &BTreeMap<Arc<str>, Known>) -> BTreeMap<String, i64> {
     properties
 }
 
-fn from_properties(
+pub(super) fn from_properties(
     properties: &BTreeMap<String, i64>,
 ) -> Result<BTreeMap<Arc<str>, Known>, InvalidSource> {
     let mut sources: BTreeMap<Arc<str>, Known> = BTreeMap::new();
@@ -329,14 +327,13 @@ fn from_properties(
         let nothing = Known {
             session: SessionId::default(),
             incarnation: Incarnation(0),
-            // What an earlier version has kept names none.
             revision: Revision(0),
             watermark: None,
         };
         let known = sources.entry(cluster.into()).or_insert(nothing);
         let number = value.cast_unsigned();
         let origin = Position::new(LedgerId(0), EntryId(0));
-        let unset = Watermark { incarnation: known.incarnation, position: origin, checksum: 0 };
+        let unset = Watermark { incarnation: Incarnation(0), position: origin, checksum: 0 };
         match which {
             OWNER => known.session.owner = number,
             COUNTER => known.session.counter = number,
@@ -392,12 +389,7 @@ mod tests {
         };
         let sources: BTreeMap<Arc<str>, Known> =
             [("north/2".into(), known(1, None)), ("west".into(), known(9, watermark(4)))].into();
-        let mut properties = to_properties(&sources);
-        assert_eq!(from_properties(&properties), Ok(sources));
-
-        properties.remove("source/west/watermark.incarnation");
-        let earlier = from_properties(&properties).unwrap();
-        assert_eq!(earlier["west"].watermark, watermark(u64::MAX), "it is of the newest");
+        assert_eq!(from_properties(&to_properties(&sources)), Ok(sources));
 
         for (name, value) in [("source/west/later", 1), ("source/x/watermark.checksum", -1)] {
             let error = from_properties(&[(name.to_owned(), value)].into()).unwrap_err();

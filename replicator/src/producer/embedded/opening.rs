@@ -288,6 +288,7 @@ impl Found {
         let position = Position::new(LedgerId(ledger), EntryId(entry));
         let incarnation = Incarnation(incarnation);
         known.watermark = Some(Watermark { incarnation, position, checksum });
-        self.known.history.record(cluster, &Arrival::of(facts, cluster, position, checksum), at);
+        let arrival = Arrival::of(facts, cluster, position, checksum);
+        self.known.history.record((cluster, incarnation), &arrival, at);
     }
 }

@@ -5,38 +5,15 @@ use std::sync::Arc;
 use georepl_cursor::{Entry, ManagedCursor, ManagedLedger, Offset, Position, Progress, ReadError};
 
 use super::keeping::{KEEPER, history_in};
-use super::{EmbeddedTopic, Inbound, Inner, OpenTopicError, State};
+use super::{EmbeddedTopic, Inner, OpenTopicError, State};
 use crate::failback::{Announcement, History, Properties, Request};
 use crate::filter::Scope;
 use crate::message::Frame;
-use crate::producer::target::Target;
-use crate::session::{Incarnation, OpenError, Revision, SessionId};
+use crate::session::OpenError;
 
 impl State {
     pub(super) fn admit(&self, sender: &str) -> Result<(), OpenError> {
         self.history.admit(sender).map_err(|message| OpenError::NotWritable(message.into()))
-    }
-
-    /// Keeps a sender of version 0.1.1 from repeating the messages that a restore has delivered.
-    pub(super) fn rebuild_watermark(
-        &mut self,
-        sender: &Arc<str>,
-        request: &Request,
-        incarnation: Incarnation,
-    ) {
-        let known = self.sources.get(sender);
-        let is_unused = |it: &Inbound| {
-            it.target.watermark().is_none()
-                && it.in_doubt.is_empty()
-                && it.target.incarnation() <= incarnation
-        };
-        if let Some(watermark) = self.history.watermark_for(sender, request, incarnation)
-            && known.is_none_or(|known| is_unused(known))
-        {
-            let newest = known.map_or_else(SessionId::default, |known| known.target.newest());
-            let target = Target::new(newest, incarnation, Revision(0), Some(watermark));
-            self.sources.insert(sender.clone(), Box::new(Inbound::new(target)));
-        }
     }
 
     /// The sender's target has accepted the handshake.

@@ -352,7 +352,7 @@ impl Serving {
         let plain =
             arrivals.plain.map(|(at, checksum)| Arrival::plain(&self.cluster, at, checksum));
         for arrival in arrivals.others.iter().chain(&plain) {
-            state.history.record(&self.cluster, arrival, first);
+            state.history.record((&self.cluster, self.incarnation), arrival, first);
             if arrival.is_returned() {
                 state.returns.durable();
             }
