@@ -5,7 +5,9 @@ pub use crate::failback::received::{Received, checksum_of};
 pub use crate::failback::record::is_resend_announced;
 pub use crate::failback::seeks::note_seek;
 pub use crate::failback::standing::{Comparison, CursorState, Standing};
-pub use crate::producer::watermarks::{Fallback, read_watermark, read_watermarks, without};
+pub use crate::producer::watermarks::{
+    Fallback, read_watermark, read_watermarks, report_rejoin, without,
+};
 pub use crate::producer::{LogsReceiver, Watermarks, received_by, received_by_view};
 pub use crate::source::managed::fetch_entry;
 pub use crate::source::topic_log::TopicLog;

@@ -135,6 +135,7 @@ impl Admin {
                 next: state.next,
             };
             let listed = reader.read_watermark(&source, Fallback::None).await;
+            let received = listed.clone().and_then(Result::ok);
             let mut watermark = self.compare_watermark(topic, &cursor, listed).await;
             if let Some(Ok(found)) = &watermark {
                 state.progress.clone_from(&found.comparison.progress);
@@ -160,7 +161,9 @@ impl Admin {
                 passes.compare_messages();
             }
             if self.source().logs().is_some() {
-                passes.compare_own_log(&state.progress);
+                passes.compare_own_log(&state.progress, received.as_ref());
+            } else if self.source().region().is_some() {
+                passes.compare_region(&state.progress, received.as_ref());
             }
             if passes.has_skipped() {
                 let (entries, _) = self.source().originals(topic).await?;

@@ -10,7 +10,7 @@ use super::flow_control::oldest_kept_ms;
 use super::{Event, Shared};
 use crate::failback::{
     AtMark, Cause, Decision, Evidence, Handshake, History, Id, Recheck, Record, Request, Resync,
-    has_predecessors,
+    Selection, has_predecessors,
 };
 use crate::machine::Held;
 use crate::message::{Facts, Frame};
@@ -63,6 +63,13 @@ impl Shared {
     /// Whether a restore has begun to fill the topic since the replicator was built.
     pub(super) fn has_new_log(&self) -> bool {
         self.region.as_ref().is_some_and(|region| region.topic.log_id() != region.log)
+    }
+
+    /// The entries that a new session sends. `theirs` is the history in its handshake.
+    pub(super) fn selection(&self, theirs: Option<Arc<History>>) -> Selection {
+        let lost = self.region.as_ref().map(|region| region.topic.history().lost);
+        Selection::new(&self.source.progress(), self.log_id(), theirs)
+            .with_lost(lost.unwrap_or_default())
     }
 
     /// The error says why the handshake has to wait.
@@ -180,12 +187,13 @@ async fn evidence(
         evidence.at_mark = AtMark::Trimmed;
     }
     for (log, last) in handshake.required(first.as_ref(), |position| ledger.is_trimmed(position)) {
-        if !reaches(topic, events, (handshake.local, log), last).await? {
+        if !reaches(topic, events, handshake, (handshake.local, log), last).await? {
             evidence.unreached = Some(last);
         }
     }
     for (log, last) in handshake.required_to_return(first.as_ref()) {
-        evidence.cannot_return |= !reaches(topic, events, (handshake.remote, log), last).await?;
+        evidence.cannot_return |=
+            !reaches(topic, events, handshake, (handshake.remote, log), last).await?;
     }
     if let Some(mut matches) = handshake.recount() {
         // An expired entry would not be sent anyway.
@@ -204,12 +212,13 @@ async fn evidence(
 async fn reaches(
     topic: &EmbeddedTopic,
     events: &SessionEvents,
+    handshake: &Handshake<'_>,
     (origin, log): (&str, u64),
     last: Option<Position>,
 ) -> Result<bool, SourceError> {
     let first = find(topic, events, |facts, _| {
         let id = Id::of(facts).filter(|_| facts.replicated_from() == Some(origin))?;
-        (id.log == log).then_some(id.position)
+        (id.log == log && !handshake.is_lost_at_origin(facts)).then_some(id.position)
     });
     Ok(first.await?.is_some_and(|first| Some(first) <= last))
 }

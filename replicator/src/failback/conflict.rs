@@ -4,19 +4,14 @@
 //! acknowledged, and the remote has 110. A seek past entry 100 must record that the remote has the entries 51 to 100.
 //! Otherwise the remote can lose them later, and still agree with the cursor.
 
-use georepl_cursor::{Position, Progress, Published};
+use georepl_cursor::{Progress, Published};
 
 use super::seeks::{covered_by, is_noted};
 use crate::session::Incarnation;
 use crate::source::Fetched;
-use crate::verify::Copied;
 
 /// The position of the remote's watermark follows, unless it has none. The value is the watermark's incarnation.
 const CONFLICT: &str = "conflict/";
-/// The last entry that the source has kept follows, unless there is none. The value is [`LostEntries::until_ms`].
-const LOST: &str = "source.lost/";
-/// A further restore replaces the oldest record, and `verify` then reports those copies.
-const LOST_MAX: usize = 16;
 
 /// Whether the source's entry at the remote's watermark is the one that the remote has.
 pub(crate) fn is_same_entry(
@@ -75,52 +70,16 @@ fn stored(progress: &Progress) -> Option<Option<Published>> {
     })
 }
 
-/// The entries that the source has lost in one restore. The source reuses their positions, so only the time tells
-/// their copies from those of later entries.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct LostEntries {
-    /// When the remote stored the last copy, by its own clock.
-    pub(crate) until_ms: u64,
-    /// The last entry that the source has kept.
-    pub(crate) after: Option<Position>,
-}
-
-impl LostEntries {
-    pub(crate) fn of(progress: &Progress) -> Vec<Self> {
-        let parse = |(name, until_ms): (&String, &i64)| {
-            let after = name.strip_prefix(LOST)?.parse().ok();
-            Some(Self { until_ms: until_ms.cast_unsigned(), after })
-        };
-        progress.others.iter().filter_map(parse).collect()
-    }
-
-    pub(crate) fn include(&self, copy: &Copied) -> bool {
-        Some(copy.source) > self.after && copy.stored_ms.is_some_and(|ms| ms <= self.until_ms)
-    }
-
-    pub(crate) fn store_in(self, progress: &mut Progress) {
-        let mut all = Self::of(progress);
-        all.retain(|earlier| earlier.after < self.after);
-        all.sort_unstable();
-        all.push(self);
-        progress.others.retain(|name, _| !name.starts_with(LOST));
-        for Self { until_ms, after } in all.into_iter().rev().take(LOST_MAX) {
-            let after = after.map_or_else(String::new, |position| position.to_string());
-            progress.others.insert(format!("{LOST}{after}"), until_ms.cast_signed());
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use georepl_cursor::StartAt;
+    use georepl_cursor::{Position, StartAt};
 
     use super::*;
     use crate::change::Change;
     use crate::failback::seeks::note_seek;
 
     /// Later releases must read it.
-    const STORED: &str = r#"{"conflict/7:9":1,"source.lost/":5,"source.lost/3:4":1700000000000}"#;
+    const STORED: &str = r#"{"conflict/7:9":1}"#;
 
     fn at(text: &str) -> Position {
         text.parse().unwrap()
@@ -141,7 +100,6 @@ mod tests {
         let mut written = Progress::default();
         note(&mut written, published("7:9"));
         note(&mut written, None);
-        LostEntries::of(&restored()).into_iter().for_each(|lost| lost.store_in(&mut written));
         assert_eq!(serde_json::to_string(&written.others).unwrap(), STORED);
         assert!(has_conflict(&restored()));
     }

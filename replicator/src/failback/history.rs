@@ -7,6 +7,7 @@ use georepl_cursor::Position;
 
 use super::Properties;
 use super::id::{Id, NUMBER_MAX};
+use super::lost::{LostByOrigin, LostEntries};
 use super::marks::{Audience, Mark, Marks, find_position, position_property};
 use super::tally::Tallies;
 use crate::message::Facts;
@@ -31,6 +32,7 @@ const UNIDENTIFIED: &str = "history/unidentified/";
 const INSTANCE: &str = "history/instance/";
 const FIRST_LOG: &str = "history/first-log/";
 const RESTORED_FIRST_LOG: &str = "history/restored-first-log";
+const LOST: &str = "history/lost/";
 const FIRST_INCARNATION: &str = "history/since/";
 
 /// A topic's origin watermarks. They cover only durable entries.
@@ -66,6 +68,8 @@ pub(crate) struct History {
     first_incarnations: BTreeMap<Arc<str>, u64>,
     /// The log ID of each sender that was restored.
     pub(super) sender_logs: BTreeMap<Arc<str>, u64>,
+    /// The copies whose originals their origin has lost.
+    pub(crate) lost: LostByOrigin,
 }
 
 /// What a sender adds to its handshake.
@@ -83,6 +87,8 @@ pub(crate) struct Request {
     pub(super) follows_trimmed: bool,
     /// With `begins`: the instance ID of the region that wrote its copies of the remote's log 0.
     pub(super) first_log: u64,
+    /// What its last rejoin has found.
+    pub(super) lost: Option<LostEntries>,
 }
 
 /// What a received entry means for the history.
@@ -94,6 +100,8 @@ pub(crate) struct Arrival {
     source: Position,
     is_restored: bool,
     is_returned: bool,
+    /// The sender knows that the origin has lost the message.
+    is_lost: bool,
 }
 
 /// Lets only a sender that knows of all returned messages return another one.
@@ -113,7 +121,8 @@ impl Arrival {
     pub(crate) fn plain(sender: &Arc<str>, source: Position, checksum: u32) -> Self {
         let id = Id { log: 0, position: source, checksum: Some(checksum) }.checked();
         let mark = id.map(|id| (Audience::Any, id));
-        Self { origin: sender.clone(), mark, source, is_restored: false, is_returned: false }
+        let origin = sender.clone();
+        Self { origin, mark, source, is_restored: false, is_returned: false, is_lost: false }
     }
 
     pub(crate) fn of(
@@ -126,12 +135,14 @@ impl Arrival {
             facts.via().next().map_or(Audience::Any, |_| Audience::List(facts.audience()));
         let id = Id::with_source(facts, || Some((source, Some(checksum))));
         let foreign = facts.replicated_from().filter(|origin| *origin != &**sender);
+        let tag = facts.origin_tag();
         Self {
             origin: foreign.map_or_else(|| sender.clone(), Arc::from),
             mark: id.map(|id| (audience, id)),
             source,
             is_restored: facts.is_restored(),
-            is_returned: facts.origin_tag().is_returned,
+            is_returned: tag.is_returned,
+            is_lost: tag.is_lost,
         }
     }
 
@@ -222,6 +233,9 @@ impl History {
         {
             self.instances.insert(sender.clone(), request.instance);
         }
+        if let Some(lost) = request.lost.as_ref().filter(|lost| lost.remote_log == self.log) {
+            self.note_lost(sender, lost, watermark);
+        }
         let Some((announced, now_us)) = request.begins.as_ref().zip(empty_at_us) else {
             if request.restoring.is_none() {
                 self.abandon_restore();
@@ -239,9 +253,58 @@ impl History {
         true
     }
 
+    /// Moves the sender's origin watermarks to the last message that the sender still has.
+    fn note_lost(&mut self, sender: &Arc<str>, lost: &LostEntries, watermark: Option<Watermark>) {
+        if !self.lost.insert(sender, lost) {
+            return;
+        }
+        let LostEntries { log, since, last_kept, .. } = *lost;
+        // The position of a lost copy can also be below that of a kept one.
+        if let Some(position) = last_kept
+            && watermark.is_some_and(|last| lost.include(Some(last.incarnation.0), last.position))
+        {
+            let id = Id { log, position, checksum: None };
+            if !self.marks.raise(&Mark { origin: sender.clone(), audience: Audience::Any, id }) {
+                self.unidentified.insert(sender.clone());
+            }
+        }
+        let sent_since = watermark.filter(|last| last.incarnation.0 >= since);
+        self.marks.lower(sender, log, last_kept.max(sent_since.map(|last| last.position)));
+        self.restored.lower(sender, log, last_kept);
+    }
+
+    /// Whether the origin has lost the message that `sender` has sent in this incarnation.
+    fn is_lost(&self, (sender, incarnation): (&str, Incarnation), arrival: &Arrival) -> bool {
+        let incarnation = match *arrival.origin == *sender {
+            true => Some(incarnation.0),
+            false => arrival.is_restored.then_some(0),
+        };
+        arrival.is_lost
+            || arrival.mark.is_some_and(|(_, id)| {
+                let lost = self.lost.get(&arrival.origin, id.log);
+                lost.is_some_and(|lost| lost.include(incarnation, id.position))
+            })
+    }
+
     /// Takes a durable entry at the position `at` or later. An entry may be recorded twice.
-    pub(crate) fn record(&mut self, (sender, _): (&str, Incarnation), arrival: &Arrival, at: Position) {
-        let Arrival { origin, mark, source, is_restored, is_returned } = arrival;
+    pub(crate) fn record(&mut self, link: (&str, Incarnation), arrival: &Arrival, at: Position) {
+        let (sender, _) = link;
+        if !self.is_lost(link, arrival) {
+            self.identify(sender, arrival);
+        }
+        if arrival.is_returned {
+            self.first_returned.get_or_insert(at);
+        }
+        if self.restorer.as_deref() == Some(sender)
+            && self.restoring.take_if(|last| *last <= arrival.source).is_some()
+        {
+            self.complete_restore();
+        }
+    }
+
+    /// Raises the entry's origin watermark, or notes that it has none.
+    fn identify(&mut self, sender: &str, arrival: &Arrival) {
+        let Arrival { origin, mark, source, is_restored, .. } = arrival;
         let raise =
             |(audience, id)| self.marks.raise(&Mark { origin: origin.clone(), audience, id });
         let is_marked = mark.is_some_and(raise);
@@ -263,12 +326,6 @@ impl History {
         // The end of a restore that was not announced is unknown.
         if !is_marked || (*is_restored && !is_restorer && **origin != *sender) {
             self.unidentified.insert(origin.clone());
-        }
-        if *is_returned {
-            self.first_returned.get_or_insert(at);
-        }
-        if is_restorer && self.restoring.take_if(|last| *last <= *source).is_some() {
-            self.complete_restore();
         }
     }
 
@@ -318,6 +375,7 @@ impl History {
         history.first_incarnations.retain(|cluster, _| **cluster == *sender);
         history.first_logs.retain(|cluster, _| **cluster == *sender);
         history.sender_logs.clear();
+        history.lost.retain_origin(sender);
         history
     }
 
@@ -345,6 +403,7 @@ impl History {
         properties.extend(self.first_logs.iter().map(|(name, id)| named(FIRST_LOG, name, *id)));
         let restored = Some(self.restored_first_log).filter(|id| *id != 0);
         properties.extend(restored.map(|id| named(RESTORED_FIRST_LOG, "", id)));
+        properties.extend(self.lost.to_properties(LOST));
         let first = self.first_incarnations.iter();
         properties.extend(first.map(|(name, it)| named(FIRST_INCARNATION, name, *it)));
         properties
@@ -374,6 +433,7 @@ impl History {
             first_logs: named(FIRST_LOG).collect(),
             restored_first_log: named(RESTORED_FIRST_LOG).next().map_or(0, |(_, id)| id),
             first_incarnations: named(FIRST_INCARNATION).collect(),
+            lost: LostByOrigin::from_properties(LOST, properties)?,
         }))
     }
 }
@@ -385,6 +445,7 @@ impl Request {
     /// Protocol 1 requires this field of a sender that reads the history in the response.
     const VERSION: &str = "version";
     const LOG: &str = "log";
+    const LOST: &str = "lost/";
     const TRIMMED: &str = "trimmed";
     const MARK: &str = "mark/";
     const RESTORING: &str = "restoring/";
@@ -402,6 +463,7 @@ impl Request {
             properties.insert(name.to_owned(), number.cast_signed());
         }
         properties.extend(self.restoring.map(|last| position_property(Self::RESTORING, last)));
+        properties.extend(self.lost.iter().flat_map(|lost| lost.to_properties(Self::LOST)));
         if let Some(marks) = &self.begins {
             properties.insert(Self::BEGINS.to_owned(), 1);
             properties.extend(marks.to_properties(Self::MARK));
@@ -419,6 +481,7 @@ impl Request {
             follows_trimmed: properties.contains_key(Self::TRIMMED),
             restoring: find_position(Self::RESTORING, properties),
             begins: properties.contains_key(Self::BEGINS).then_some(marks),
+            lost: LostEntries::from_properties(Self::LOST, properties)?,
         })
     }
 }

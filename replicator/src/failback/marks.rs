@@ -80,6 +80,17 @@ impl Marks {
         true
     }
 
+    /// Moves the marks of one log back to `last`, as far as they are above it. `None` removes them.
+    pub(super) fn lower(&mut self, origin: &str, log: u64, last: Option<Position>) {
+        self.0.retain_mut(|mark| {
+            if *mark.origin == *origin && mark.id.log == log && Some(mark.id.position) > last {
+                let Some(position) = last else { return false };
+                mark.id = Id { log, position, checksum: None };
+            }
+            true
+        });
+    }
+
     /// Each is named `PREFIX LOG/AUDIENCE/POSITION/ORIGIN`. Its value is the checksum, or -1.
     pub(super) fn to_properties(&self, prefix: &str) -> impl Iterator<Item = (String, i64)> {
         self.iter().map(move |Mark { origin, audience, id: Id { log, position, checksum } }| {

@@ -21,10 +21,12 @@
 //! 3. A topic has no other sender while its restore is in progress.
 //! 4. A replicator blocks if its log may not continue where the remote's copies end, or if it would
 //!    skip more entries than the restore has delivered (`tally`).
+//! 5. No origin watermark covers a message that its origin has lost in a restore from a backup (`lost`).
 
 pub(crate) mod conflict;
 mod history;
 mod id;
+mod lost;
 mod marks;
 mod plan;
 pub(crate) mod received;
@@ -39,10 +41,10 @@ mod tests;
 
 pub(crate) use history::{Arrival, History, Request, Returns};
 pub(crate) use id::{Id, follows_trimmed, has_predecessors};
+pub(crate) use lost::{LostEntries, incarnation_of};
 pub(crate) use plan::{AtMark, Decision, Evidence, Handshake, Recheck, Resync};
-pub(crate) use record::late_start;
 pub use record::{Announcement, announce_resend, explain};
-pub(crate) use record::{Cause, Record};
+pub(crate) use record::{Cause, Record, keep_late_start, late_start};
 pub(crate) use selection::{Route, Selection};
 pub use state::{RestoreState, Sender, continues_removed, is_restored, last_kept, remote_log};
 

@@ -206,6 +206,11 @@ impl Handshake<'_> {
         unsent.max(record.passed).max(record.start)
     }
 
+    /// Whether an entry of this topic is a copy of a message that its origin has lost.
+    pub(crate) fn is_lost_at_origin(&self, facts: &Facts<'_>) -> bool {
+        self.own.is_some_and(|own| own.lost.include(facts))
+    }
+
     /// If this source would skip entries because of the remote's restore: a function to call with
     /// each entry of the log, in order. It returns false when it finds a hole in the restore.
     pub(crate) fn recount(&self) -> Option<impl FnMut(&Facts<'_>, Position) -> bool + Send> {
@@ -220,6 +225,7 @@ impl Handshake<'_> {
         Some(move |facts: &Facts<'_>, at: Position| {
             let is_sent = facts.is_meant_for(self.remote) && facts.marker().is_none();
             let (origin, id) = match facts.replicated_from() {
+                Some(_) if self.is_lost_at_origin(facts) => return true,
                 // An aborted message was never sent.
                 None if is_sent && !facts.is_in_transaction() && Some(at) > passed => {
                     (self.local, Some((self.own_log(), at)))

@@ -40,6 +40,11 @@ impl Received {
         Self { history: Some(History::default()), is_empty: true, ..Self::default() }
     }
 
+    /// Whether the remote keeps origin watermarks, as a region does.
+    pub const fn has_history(&self) -> bool {
+        self.history.is_some()
+    }
+
     /// Whether another region with the name `cluster` has written the watermark. `instance` is the ID of this one.
     pub fn is_of_other_region(&self, cluster: &str, instance: u64) -> bool {
         self.history.as_ref().is_some_and(|theirs| theirs.knows_other_instance(cluster, instance))

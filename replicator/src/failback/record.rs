@@ -5,7 +5,9 @@
 use georepl_cursor::{Position, Progress};
 
 use super::history::{History, Request};
+use super::lost::LostEntries;
 use super::marks::{Audience, Mark, Marks, find_position, position_property};
+use crate::change::next_incarnation;
 use crate::filter::Scope;
 
 const OWN_LOG: &str = "failback.own";
@@ -18,8 +20,9 @@ const HAD_ONLY: &str = "failback.had-only";
 const LOST: &str = "failback.lost";
 /// The value is the incarnation that the seek of a resend starts.
 const RESENDS: &str = "failback.resends";
-/// A copy of [`START`], which each seek removes. It holds for the incarnation of [`RESENDS`].
-const RESEND_START: &str = "failback.start/";
+/// A copy of [`START`], which each seek removes. The copy holds for the incarnation of [`RESENDS`], and for the one in
+/// its value.
+const KEPT_START: &str = "failback.start/";
 const OF_OTHERS: &str = "failback.others/";
 const FORWARDS: &str = "forward";
 const SKIPS: &str = "restore.skip";
@@ -144,7 +147,7 @@ pub(crate) struct Record {
     /// The cursor had passed the entries up to here without sending one, before it was rewound.
     pub(super) passed: Option<Position>,
     /// The cursor was created after this entry.
-    pub(super) start: Option<Position>,
+    pub(crate) start: Option<Position>,
     /// The topic had been trimmed when the cursor was created at its first entry.
     pub(super) is_late: bool,
     pub(crate) restore: Restore,
@@ -270,19 +273,26 @@ impl Record {
 
 /// Makes the next seek send only what the remote lacks at the following handshake.
 pub fn announce_resend(progress: &mut Progress) {
-    let next = progress.incarnation.max(progress.newest_incarnation) + 1;
-    let start = late_start(progress).map(|start| position_property(RESEND_START, start));
-    progress.others.retain(|name, _| !name.starts_with(RESEND_START));
-    progress.others.extend(start);
-    set(progress, RESENDS, Some(next));
+    keep_late_start(progress, late_start(progress));
+    set(progress, RESENDS, Some(next_incarnation(progress).0));
 }
 
-/// The entry after which the cursor was created, if only resends have moved it since.
-pub(crate) fn late_start(progress: &Progress) -> Option<Position> {
-    match progress.incarnation {
-        1 => Record::of(progress).start,
-        _ => find_position(RESEND_START, &progress.others).filter(|_| Record::resends(progress)),
+/// Makes `start` the [`late_start`] after the next seek.
+pub(crate) fn keep_late_start(progress: &mut Progress, start: Option<Position>) {
+    progress.others.retain(|name, _| !name.starts_with(KEPT_START));
+    if let Some(start) = start {
+        set(progress, &format!("{KEPT_START}{start}"), Some(next_incarnation(progress).0));
     }
+}
+
+/// The entry after which the cursor was created, if only resends and rejoins have moved it since.
+pub(crate) fn late_start(progress: &Progress) -> Option<Position> {
+    if progress.incarnation == 1 {
+        return Record::of(progress).start;
+    }
+    let start = find_position(KEPT_START, &progress.others)?;
+    let incarnation = progress.others.get(&format!("{KEPT_START}{start}"))?.cast_unsigned();
+    (incarnation == progress.incarnation || Record::resends(progress)).then_some(start)
 }
 
 /// Whether the next seek is that of a resend.
@@ -314,6 +324,7 @@ impl Request {
             begins,
             follows_trimmed,
             first_log: 0,
+            lost: LostEntries::of(progress).filter(|lost| lost.log == log),
         }
     }
 

@@ -6,6 +6,7 @@ use georepl_cursor::{Position, Progress};
 
 use super::history::History;
 use super::id::Id;
+use super::lost::LostByOrigin;
 use super::marks::Marks;
 use super::record::Record;
 use crate::filter::{Scope, Verdict, decide};
@@ -23,6 +24,8 @@ pub(crate) struct Selection {
     /// What the remote had of the source's lost logs before this cursor sent any of it. Its current
     /// marks would also cover an out-of-order entry that is still to be sent.
     had: Marks,
+    /// The copies in the source whose originals their origin has lost.
+    lost: LostByOrigin,
     /// Every entry has [`Route::Normal`].
     is_plain: bool,
 }
@@ -43,7 +46,14 @@ impl Selection {
         let scope = Scope::of(progress, record.forwards);
         let is_restored = theirs.as_ref().is_some_and(|theirs| theirs.log != 0 || log != 0);
         let is_plain = scope == Scope::default() && record.passed.is_none() && !is_restored;
-        Self { scope, record, log, theirs, had: Record::had(progress), is_plain }
+        let (had, lost) = (Record::had(progress), LostByOrigin::default());
+        Self { scope, record, log, theirs, had, lost, is_plain }
+    }
+
+    /// For a region's topic, which may have copies that their origin has lost.
+    #[must_use]
+    pub(crate) fn with_lost(self, lost: LostByOrigin) -> Self {
+        Self { lost, ..self }
     }
 
     /// For an entry that an operator has released. It arrives out of order, so no mark covers it.
@@ -54,7 +64,8 @@ impl Selection {
             Arc::new(theirs)
         };
         let record = Record { passed: None, ..self.record };
-        Self { theirs: self.theirs.as_ref().map(forget), record, had: Marks::default(), ..*self }
+        let theirs = self.theirs.as_ref().map(forget);
+        Self { theirs, record, had: Marks::default(), lost: self.lost.clone(), ..*self }
     }
 
     #[inline(always)]
@@ -86,6 +97,10 @@ impl Selection {
         if facts.marker().is_some() || !(is_own || is_theirs || relay.is_some()) {
             return Route::Normal;
         }
+        // No origin watermark shows whether the remote has a message that its origin has lost.
+        if facts.origin_tag().is_lost || (is_theirs && self.lost.include(facts)) {
+            return Route::Skip;
+        }
         let Some(id) = self.id_of(facts, local) else { return unless(was_passed, ordinary) };
         let covers = |marks: &Marks| marks.covers(origin, facts.audience(), id.log, id.position);
         if is_own {
@@ -115,8 +130,12 @@ impl Selection {
         (position, relay): (Position, Option<Relay>),
         (local, remote): (&str, &str),
     ) -> Spliced {
+        let is_lost = relay == Some(Relay::Restore) && self.lost.include(facts);
         let id = match facts.replicated_from() {
             None => OriginTag { log: self.log, ..OriginTag::default() },
+            Some(_) if is_lost || facts.origin_tag().is_lost => {
+                OriginTag { is_lost: true, ..OriginTag::UNKNOWN }
+            }
             Some(_) => self.id_of(facts, local).map_or(OriginTag::UNKNOWN, Id::to_tag),
         };
         let tag = OriginTag {

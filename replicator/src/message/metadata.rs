@@ -69,6 +69,9 @@ pub(crate) struct OriginTag {
     /// The log ID of the cluster that relayed it here, which the source position refers to.
     #[prost(uint64, tag = "8")]
     pub(crate) sender_log: u64,
+    /// With `is_unknown`: the origin has lost the message in a restore from a backup, and may have reused its position.
+    #[prost(bool, tag = "9")]
+    pub(crate) is_lost: bool,
 }
 
 #[cfg(feature = "io")]
@@ -82,6 +85,7 @@ impl OriginTag {
         is_returned: false,
         follows_trimmed: false,
         sender_log: 0,
+        is_lost: false,
     };
 }
 

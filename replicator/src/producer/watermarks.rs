@@ -1,8 +1,8 @@
-//! Reads a remote's watermarks without a session.
+//! Reads a remote's watermarks, and reports a rejoin to it, without a replicator.
 //!
-//! A remote without a request for them reveals each in two handshakes that it rejects. The lowest
-//! session ID gets its newest one. The next ID with incarnation 0 then gets the watermark. Neither
-//! needs the cursor, but the first creates a missing topic.
+//! A remote may have no request for its watermarks, as an embedder's own [`RemoteProducer`]. Such a remote reveals each
+//! watermark in two handshakes that it rejects. The lowest session ID gets its newest one. The next ID with incarnation
+//! 0 then gets the watermark. Neither needs the cursor, but the first creates a missing topic.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,7 +10,9 @@ use std::sync::Arc;
 use futures::{StreamExt, stream};
 use georepl_cursor::Progress;
 
-use super::remote::{EventSink, Opening, RemoteProducer, SessionEvent, SessionEvents, Watermarks};
+use super::remote::{
+    EventSink, OpenedSession, Opening, RemoteProducer, SessionEvent, SessionEvents, Watermarks,
+};
 use crate::failback::Request;
 use crate::failback::received::Received;
 use crate::session::{Incarnation, OpenError, Revision, SessionId, Source};
@@ -72,31 +74,61 @@ pub fn without(names: Vec<String>, except: &[Arc<str>]) -> Vec<Arc<str>> {
     names.into_iter().map(Arc::from).filter(|name| !except.contains(name)).collect()
 }
 
+/// Lets a remote region store the incarnation and the lost entries of a rejoin, although no replicator may connect soon.
+/// `progress` is the cursor's after the seek. `ids` are the instance ID of the source's region and its topic's log ID.
+///
+/// # Errors
+/// The remote does not accept the handshake.
+pub async fn report_rejoin(
+    remote: &dyn RemoteProducer,
+    source: &Source,
+    progress: &Progress,
+    ids: (u64, u64),
+) -> Result<(), OpenError> {
+    let version = (Incarnation(progress.incarnation), Revision(progress.revision));
+    let request = Request::new(progress, ids, |_| true);
+    match open_after_newest(remote, source, version, &request).await {
+        // A replicator of this cursor has been faster.
+        Ok(Some(_)) | Err(OpenError::LaterRevision { .. }) => Ok(()),
+        Ok(None) => Err(OpenError::Unreachable("the remote has lost the topic".into())),
+        Err(error) => Err(error),
+    }
+}
+
 async fn by_handshakes(remote: &dyn RemoteProducer, source: Source) -> Result<Received, String> {
-    let fields = Request::new(&Progress::default(), (0, 0), |_| true).to_properties();
+    let (request, none) = (Request::default(), Received::default());
+    match open_after_newest(remote, &source, (Incarnation(0), Revision(0)), &request).await {
+        Ok(None) => Ok(Received { is_empty: true, ..none }),
+        Ok(Some(opened)) => Ok(Received { watermark: opened.watermark.map(Into::into), ..none }),
+        Err(OpenError::LaterIncarnation { newest, watermark, .. }) => {
+            Ok(Received { incarnation: newest.0, watermark, ..none })
+        }
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+/// Opens a session with the ID after the remote's newest one. `None` if the source has never had a session.
+async fn open_after_newest(
+    remote: &dyn RemoteProducer,
+    source: &Source,
+    (incarnation, revision): (Incarnation, Revision),
+    request: &Request,
+) -> Result<Option<OpenedSession>, OpenError> {
     let mut session = SessionId::default();
     for _ in 0..HANDSHAKES_MAX {
-        let (incarnation, revision) = (Incarnation(0), Revision(0));
         let opening = Opening { source: source.clone(), session, incarnation, revision };
         let events = SessionEvents::new(session, Arc::new(Ignore));
-        let none = Received::default();
-        match remote.open(opening, events.with_failback_request(fields.clone())).await {
+        match remote.open(opening, events.with_failback_request(request.to_properties())).await {
             Err(OpenError::LaterOwner { newest, .. }) if newest == SessionId::default() => {
-                return Ok(Received { is_empty: true, ..none });
+                return Ok(None);
             }
             Err(OpenError::LaterOwner { newest, .. }) => {
                 session = SessionId { counter: newest.counter.saturating_add(1), ..newest };
             }
-            Err(OpenError::LaterIncarnation { newest, watermark, .. }) => {
-                return Ok(Received { incarnation: newest.0, watermark, ..none });
-            }
-            Err(error) => return Err(error.to_string()),
-            Ok(opened) => {
-                return Ok(Received { watermark: opened.watermark.map(Into::into), ..none });
-            }
+            opened => return opened.map(Some),
         }
     }
-    Err("a replicator keeps opening new sessions; try again".into())
+    Err(OpenError::Unreachable("a replicator keeps opening new sessions; try again".into()))
 }
 
 struct Ignore;

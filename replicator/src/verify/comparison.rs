@@ -40,22 +40,23 @@ pub struct Comparison {
     /// For each kind: its listed findings, and the sequence number that would extend the last one.
     findings: BTreeMap<FindingKind, (Vec<Finding>, Option<u64>)>,
     report: Report,
-    strays: Option<Strays>,
+    strays: Vec<Strays>,
+    /// No equal copy has followed the last of the `strays`.
+    in_strays: bool,
 }
 
-/// Where the copies are that are different or unexpected.
+/// Copies of one incarnation that are different or unexpected, with no equal copy between them.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Strays {
-    /// The lowest source position that one of them names.
-    first_source: Position,
-    /// The position of the last one at the remote.
+    pub(super) incarnation: Option<u64>,
+    /// Their first and last position at the remote.
+    first: Position,
     last: Position,
 }
 
 impl Strays {
-    /// Whether a copy belongs to the log that these came from, if the source has replaced that log.
-    pub(super) fn include(self, copy: &Copied) -> bool {
-        copy.source >= self.first_source && copy.position <= self.last
+    pub(super) fn include(&self, copy: &Copied) -> bool {
+        (self.first..=self.last).contains(&copy.position)
     }
 }
 
@@ -68,6 +69,8 @@ struct Unmatched {
 
 /// Further gaps in the source extend the last one.
 const SOURCE_GAPS_MAX: usize = 1024;
+/// Further runs of strays are only counted.
+const STRAYS_MAX: usize = 16;
 
 impl Comparison {
     /// The number of entries within which a late copy is recognised.
@@ -90,7 +93,8 @@ impl Comparison {
             in_remote_gap: false,
             findings: BTreeMap::new(),
             report: Report::default(),
-            strays: None,
+            strays: Vec::new(),
+            in_strays: false,
         }
     }
 
@@ -136,8 +140,8 @@ impl Comparison {
         None
     }
 
-    pub(super) const fn strays(&self) -> Option<Strays> {
-        self.strays
+    pub(super) fn strays(&self) -> &[Strays] {
+        &self.strays
     }
 
     /// The report, after the last items of both sides.
@@ -164,11 +168,15 @@ impl Comparison {
             }
             let earlier = self.matched.get(&copy.source).copied();
             let kind = if earlier.is_some() { FindingKind::Repeated } else { self.classify(&copy) };
+            if kind == FindingKind::Unexpected {
+                self.note_stray(&copy);
+            }
             self.record(Finding { earlier, ..finding(kind) }, Some(self.copies_seen));
             return None;
         };
         if original.digest != copy.digest {
             self.differing.insert(copy.source, original.digest);
+            self.note_stray(&copy);
             self.record(finding(FindingKind::Different), Some(self.copies_seen));
         } else {
             self.count_equal(&copy);
@@ -183,8 +191,24 @@ impl Comparison {
         Some(original)
     }
 
+    fn note_stray(&mut self, &Copied { position, incarnation, .. }: &Copied) {
+        let has_space = self.strays.len() < STRAYS_MAX;
+        self.in_strays = match self.strays.last_mut() {
+            Some(run) if self.in_strays && run.incarnation == incarnation => {
+                run.last = position;
+                true
+            }
+            _ if has_space => {
+                self.strays.push(Strays { incarnation, first: position, last: position });
+                true
+            }
+            _ => false,
+        };
+    }
+
     /// For an entry's first equal copy.
     fn count_equal(&mut self, copy: &Copied) {
+        self.in_strays = false;
         if self.highest_equal > Some(copy.source) {
             let finding = Finding::new(FindingKind::Reordered, copy.source);
             self.record(Finding { at: Some(copy.position), ..finding }, Some(self.copies_seen));
@@ -241,12 +265,6 @@ impl Comparison {
     /// Counts a finding, and lists it or extends the previous one of its kind.
     fn record(&mut self, finding: Finding, sequence: Option<u64>) {
         self.report.count(finding.kind, finding.entries);
-        if let (FindingKind::Different | FindingKind::Unexpected, Some(last)) =
-            (finding.kind, finding.at)
-        {
-            let earlier = self.strays.map_or(finding.first, |strays| strays.first_source);
-            self.strays = Some(Strays { first_source: earlier.min(finding.first), last });
-        }
         let (listed, next) = self.findings.entry(finding.kind).or_default();
         let is_full = listed.len() == Report::FINDINGS_PER_KIND;
         match listed.last_mut() {

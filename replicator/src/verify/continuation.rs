@@ -4,16 +4,20 @@
 //! positions of the lost ones. An entry therefore counts as delivered only if a copy has both its position and its
 //! digest. The source continues after the last such entry.
 
+mod incarnations;
+mod left_out;
+
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
 use georepl_cursor::{Position, Progress, Published};
 
+use self::incarnations::Incarnations;
 use super::record::{Copied, Digest, Item, Series, VerifyError};
 use super::scan::{CopyReader, Scan, Stored, summarize};
-use crate::failback::conflict::LostEntries;
+use crate::change::next_incarnation;
 use crate::failback::received::{Received, checksum_of};
 use crate::failback::standing::CursorState;
-use crate::failback::{Selection, late_start};
+use crate::failback::{LostEntries, Selection, keep_late_start, late_start};
 use crate::session::Source;
 
 /// So many entries of the source are compared in one scan of the remote. They take 32 MiB.
@@ -54,8 +58,10 @@ pub struct Continuation {
     pub may_repeat: u64,
     /// The copies of entries that the source has lost.
     pub only_at_remote: u64,
-    /// When the remote stored its last copy, if it has any of an entry after `after`.
-    until_ms: Option<u64>,
+    /// Which copies those are, and those of earlier restores.
+    lost_copies: LostEntries,
+    /// The replication had left out the entries up to here on purpose.
+    late_start: Option<Position>,
     watermark: Option<Published>,
 }
 
@@ -74,14 +80,12 @@ struct Candidate {
 #[derive(Clone, Copy, Debug, Default)]
 struct Copies {
     is_trimmed: bool,
-    /// The source position of the remote's first copy.
-    first: Option<Position>,
+    first: Option<Copied>,
     lowest: Option<Position>,
     highest: Option<Position>,
     /// The copies after the last one that has an original, and those of them that were forwarded.
     trailing: u64,
     trailing_forwarded: u64,
-    last_stored_ms: Option<u64>,
 }
 
 /// The result of comparing the entries from one position on.
@@ -94,6 +98,7 @@ struct Tally {
     /// The entries after `last_copied` whose copies the remote may have trimmed.
     in_doubt: u64,
     copies: Copies,
+    incarnations: Incarnations,
     /// The source's first entry, and the last one that was compared.
     first: Option<Position>,
     last: Option<Position>,
@@ -117,9 +122,9 @@ impl Continuation {
     pub fn store_in(&self, progress: &mut Progress) {
         // The seek resends the confirmed entries that the remote lacks.
         progress.last_published = progress.last_published.min(self.watermark);
-        if let Some(until_ms) = self.until_ms {
-            LostEntries { until_ms, after: self.after }.store_in(progress);
-        }
+        keep_late_start(progress, self.late_start);
+        let since = next_incarnation(progress).0;
+        LostEntries { since, ..self.lost_copies.clone() }.store_in(progress);
     }
 }
 
@@ -136,7 +141,9 @@ impl ContinuationSearch<'_> {
         let CursorState { progress, acknowledged, next, .. } = self.cursor;
         let confirmed = progress.last_published.map(|last| last.position);
         let floor = confirmed.map(|confirmed| next.map_or(confirmed, |next| next.min(confirmed)));
-        let mut tally = self.compare(floor, window).await?;
+        // The cursor has missed a rejoin, so its backup may have entries that this rejoin took for lost.
+        let has_missed_rejoin = self.lost_earlier().since > progress.incarnation;
+        let mut tally = self.compare(floor.filter(|_| !has_missed_rejoin), window).await?;
         let Copies { is_trimmed, lowest, .. } = tally.copies;
         let may_be_trimmed = is_trimmed && lowest.is_none_or(|lowest| Some(lowest) > confirmed);
         // Either the remote has lost data too, or a broker's log is older than its cursor.
@@ -146,7 +153,17 @@ impl ContinuationSearch<'_> {
         if doubts_cursor {
             tally = self.compare(None, window).await?;
         }
-        let skipped = acknowledged.filter(|_| !doubts_cursor).or_else(|| late_start(progress));
+        let mut skipped = acknowledged.filter(|_| !doubts_cursor).or_else(|| late_start(progress));
+        let mut start = late_start(progress);
+        if let Some(unconfirmed) = self.unconfirmed_start() {
+            start = self.left_out(tally.copies.first).await?.last.min(Some(unconfirmed));
+            skipped = if start < Some(unconfirmed) { start } else { skipped };
+        } else if progress.incarnation == 0 && tally.last_copied.is_none() && !is_trimmed {
+            // No cursor shows whether the operator wanted these entries, so they count as lost.
+            let left_out = self.left_out(tally.copies.first).await?;
+            (skipped, start, tally.holes) =
+                (skipped.max(left_out.last), left_out.last, left_out.due);
+        }
         let is_retained = |at: &Position| tally.first.is_some_and(|first| first <= *at);
         let skipped = skipped.filter(|at| self.is_region || Some(*at) <= tally.last);
         let after = tally.last_copied.max(skipped).filter(is_retained);
@@ -158,9 +175,30 @@ impl ContinuationSearch<'_> {
             // Their origin resends them, and they get new positions here.
             may_repeat: tally.in_doubt + tally.copies.trailing_forwarded,
             only_at_remote: tally.copies.trailing,
-            until_ms: tally.copies.last_stored_ms.filter(|_| tally.copies.highest > after),
+            lost_copies: self.lost_copies(&tally, confirmed.filter(|_| !doubts_cursor)),
+            late_start: start.min(after),
             watermark: self.received.watermark,
         })
+    }
+
+    /// What earlier rejoins have recorded. The remote's record outlives a restore of the source.
+    fn lost_earlier(&self) -> LostEntries {
+        let CursorState { local, log, progress, .. } = self.cursor;
+        let theirs = self.received.history.as_ref();
+        let (log, remote_log) = (*log, theirs.map_or(0, |theirs| theirs.log));
+        let at_remote = theirs.and_then(|theirs| theirs.lost.get(local, log)).cloned();
+        let records = LostEntries::of(progress).into_iter().chain(at_remote);
+        let records = records.filter(|lost| (lost.log, lost.remote_log) == (log, remote_log));
+        let newest = records.max_by_key(|lost| lost.since);
+        newest.unwrap_or_else(|| LostEntries { log, remote_log, ..LostEntries::default() })
+    }
+
+    /// `confirmed` is the cursor's last confirmed entry, unless the copies have refuted that.
+    fn lost_copies(&self, tally: &Tally, confirmed: Option<Position>) -> LostEntries {
+        let (mut lost, last_shared) = (self.lost_earlier(), tally.last_copied.max(confirmed));
+        tally.incarnations.update(&mut lost.after, self.received.watermark, last_shared);
+        let trimmed = last_shared.filter(|_| tally.copies.is_trimmed);
+        LostEntries { last_kept: tally.incarnations.last_own_kept.or(trimmed), ..lost }
     }
 
     /// Compares the source's entries from `floor` on, one window at a time.
@@ -179,7 +217,7 @@ impl ContinuationSearch<'_> {
                     _ => None,
                 }));
             }
-            let copies = self.mark_copied(&mut candidates, floor, first).await?;
+            let copies = self.mark_copied(&mut candidates, floor, &mut tally).await?;
             // Only the window with the last copied entry shows which copies follow that.
             tally.copies = fewest.filter(|seen| seen.trailing < copies.trailing).unwrap_or(copies);
             fewest = Some(tally.copies);
@@ -231,9 +269,9 @@ impl ContinuationSearch<'_> {
         &self,
         candidates: &mut [Candidate],
         floor: Option<Position>,
-        first: Option<Position>,
+        tally: &mut Tally,
     ) -> Result<Copies, VerifyError> {
-        let (log, lost_earlier) = (self.cursor.log, LostEntries::of(&self.cursor.progress));
+        let (log, lost_earlier) = (self.cursor.log, self.lost_earlier());
         let (mut scan, mut found) = (self.reader.copies(&self.source).await?, Copies::default());
         while let Some(batch) = scan.try_next().await? {
             for item in batch {
@@ -251,11 +289,12 @@ impl ContinuationSearch<'_> {
                         return Err(VerifyError::Failed(cause));
                     }
                 };
-                let is_known = mark(candidates, &copy)
-                    || Some(copy.source) < floor
-                    || self.has_trimmed(copy.source, first)
-                    || lost_earlier.iter().any(|lost| lost.include(&copy));
-                found.add(&copy, is_known, is_forwarded);
+                let was_lost = lost_earlier.include(copy.incarnation, copy.source);
+                let is_uncompared =
+                    Some(copy.source) < floor || self.has_trimmed(copy.source, tally.first);
+                let is_kept = mark(candidates, &copy) || (is_uncompared && !was_lost);
+                tally.incarnations.add(&copy, is_kept, is_forwarded);
+                found.add(&copy, is_kept || was_lost, is_forwarded);
             }
             // Cached reads never wait, and the caller may want to cancel.
             tokio::task::yield_now().await;
@@ -278,7 +317,7 @@ impl ContinuationSearch<'_> {
             Some(position) <= *acknowledged || next.is_none_or(|next| position < next);
         let may_be_trimmed = tally.copies.is_trimmed
             && match (tally.copies.first, self.received.watermark) {
-                (Some(first), _) => position < first,
+                (Some(first), _) => position < first.source,
                 (None, watermark) => watermark.is_some_and(|last| position <= last.position),
             };
         tally.last = Some(position);
@@ -296,10 +335,9 @@ impl ContinuationSearch<'_> {
 impl Copies {
     /// Takes the remote's copies in their order. A copy `is_known` unless the source has just lost its original.
     fn add(&mut self, copy: &Copied, is_known: bool, is_forwarded: bool) {
-        self.first.get_or_insert(copy.source);
+        self.first.get_or_insert(*copy);
         self.lowest = Some(self.lowest.map_or(copy.source, |lowest| lowest.min(copy.source)));
         self.highest = self.highest.max(Some(copy.source));
-        self.last_stored_ms = self.last_stored_ms.max(copy.stored_ms);
         (self.trailing, self.trailing_forwarded) = match is_known {
             true => (0, 0),
             false => (self.trailing + 1, self.trailing_forwarded + u64::from(is_forwarded)),

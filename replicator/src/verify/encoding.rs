@@ -40,6 +40,8 @@ struct Record {
     stored_ms: Option<u64>,
     #[prost(string, optional, tag = "4")]
     unreadable: Option<String>,
+    #[prost(uint64, optional, tag = "5")]
+    incarnation: Option<u64>,
 }
 
 /// Encodes a batch for [`decode_copies`].
@@ -48,12 +50,13 @@ pub fn encode_copies(items: &[Item<Copied>]) -> Bytes {
         vec![a.ledger.get(), a.entry.get(), b.ledger.get(), b.entry.get()]
     };
     let record = |item: &Item<Copied>| match item {
-        Item::Entry(Copied { source, position, digest, stored_ms })
-        | Item::Other(_, Copied { source, position, digest, stored_ms }) => Record {
+        Item::Entry(Copied { source, position, digest, stored_ms, incarnation })
+        | Item::Other(_, Copied { source, position, digest, stored_ms, incarnation }) => Record {
             positions: ids(source, position),
             digest: digest.0.into(),
             stored_ms: *stored_ms,
             unreadable: None,
+            incarnation: *incarnation,
         },
         Item::Trimmed => Record::default(),
         Item::Unreadable { first, last, reason } => Record {
@@ -82,7 +85,7 @@ pub fn encode_copies(items: &[Item<Copied>]) -> Bytes {
 /// [`VerifyError::Failed`] if the bytes are anything else.
 pub fn decode_copies(bytes: &[u8]) -> Result<Vec<Item<Copied>>, VerifyError> {
     let position = |ledger, entry| Position::new(LedgerId(ledger), EntryId(entry));
-    let item = |Record { positions, digest, stored_ms, unreadable }| {
+    let item = |Record { positions, digest, stored_ms, unreadable, incarnation }| {
         let (first, last) = match positions[..] {
             [] => return Some(Item::Trimmed),
             [a, b, c, d] => (position(a, b), position(c, d)),
@@ -92,7 +95,7 @@ pub fn decode_copies(bytes: &[u8]) -> Result<Vec<Item<Copied>>, VerifyError> {
             return Some(Item::Unreadable { first, last, reason });
         }
         let digest = Digest(digest.try_into().ok()?);
-        Some(Item::Entry(Copied { source: first, position: last, digest, stored_ms }))
+        Some(Item::Entry(Copied { source: first, position: last, digest, stored_ms, incarnation }))
     };
     let merge = |Batch { items, others }| {
         let mut merged = Vec::new();
@@ -118,8 +121,13 @@ mod tests {
     #[test]
     fn every_kind_of_item_round_trips_and_a_cut_batch_is_refused() {
         let [first, last] = ["1:2", "3:4"].map(|text| text.parse().unwrap());
-        let copy =
-            Copied { source: first, position: last, digest: Digest([7; 32]), stored_ms: Some(5) };
+        let copy = Copied {
+            source: first,
+            position: last,
+            digest: Digest([7; 32]),
+            stored_ms: Some(5),
+            incarnation: Some(0),
+        };
         let items = [
             Item::Other(Series::Own(0), copy),
             Item::Trimmed,

@@ -9,6 +9,7 @@ mod content;
 pub(crate) mod continuation;
 mod encoding;
 pub(crate) mod filtered;
+mod lost_copies;
 mod passes;
 mod provenance;
 mod record;

@@ -13,19 +13,16 @@ use futures::{StreamExt, TryStreamExt};
 use georepl_cursor::{Place, Position, Progress};
 use parking_lot::Mutex;
 
-use super::comparison::Strays;
 use super::content::{ContentIndex, ENTRIES_MAX, Search};
+use super::lost_copies::LostCopies;
 use super::record::{Copied, Digest, Expectation, Item, Original, Series, VerifyError};
 use super::report::Report;
 use super::restored::Skipped;
 use super::scan::{CopyReader, Scan, Stored, expectation, merge, select_originals};
-use crate::failback::conflict::LostEntries;
+use crate::failback::received::Received;
 use crate::failback::{Id, Record, Selection, last_kept, late_start};
 use crate::filter::{Verdict, decide};
 use crate::message::Facts;
-
-/// So many earlier logs of a topic are told from the current one. Each costs another pass.
-const REPLACED_MAX: usize = 8;
 
 /// The passes of one topic. Not part of the stable API.
 #[derive(Debug)]
@@ -34,8 +31,7 @@ pub struct Passes {
     done: BTreeSet<Series>,
     report: Report,
     stores_messages: bool,
-    /// The copies of the source's earlier logs. `None` if it cannot have had one.
-    replaced: Option<Vec<Strays>>,
+    lost: LostCopies,
 }
 
 #[derive(Debug)]
@@ -49,8 +45,6 @@ struct Source {
     kept: Option<Option<Position>>,
     /// The remote has never had these, so it cannot have trimmed them.
     quarantined: BTreeSet<Position>,
-    /// The source has lost these in restores from a backup, and an operator has accepted that.
-    lost: Vec<LostEntries>,
     /// The cursor has started after this entry on purpose.
     late_start: OnceLock<Position>,
     /// Set for a source that delivers only committed messages.
@@ -92,7 +86,6 @@ impl Passes {
             mark_delete,
             kept: progress.loss.and_then(|_| last_kept(progress).ok()),
             quarantined: progress.kept.keys().copied().collect(),
-            lost: LostEntries::of(progress),
             late_start: OnceLock::new(),
             needed,
             skipped,
@@ -105,7 +98,7 @@ impl Passes {
             done: BTreeSet::new(),
             report: Report::default(),
             stores_messages: false,
-            replaced: None,
+            lost: LostCopies::default(),
         }
     }
 
@@ -114,11 +107,16 @@ impl Passes {
         self.stores_messages = true;
     }
 
-    /// For a broker's own log. A new or restored one reuses positions, and replicates only after a seek. From then on, the
-    /// copies that have no original count as trimmed at the source, and each original needs a later copy.
-    pub fn compare_own_log(&mut self, progress: &Progress) {
-        let has_seek = progress.incarnation >= progress.newest_incarnation.max(2);
-        self.replaced = has_seek.then(Vec::new);
+    /// For a region's topic, which may have been restored from a backup. `received` is what the remote has reported.
+    pub fn compare_region(&mut self, progress: &Progress, received: Option<&Received>) {
+        let Source { local, log, .. } = &*self.source;
+        self.lost = LostCopies::new((local, *log), progress, received, false);
+    }
+
+    /// As [`compare_region`](Self::compare_region), for a broker's own log.
+    pub fn compare_own_log(&mut self, progress: &Progress, received: Option<&Received>) {
+        let Source { local, log, .. } = &*self.source;
+        self.lost = LostCopies::new((local, *log), progress, received, true);
         let _ = late_start(progress).map(|start| self.source.late_start.set(start));
     }
 
@@ -202,9 +200,9 @@ impl Passes {
             item => item,
         };
         let originals = originals.map_ok(move |batch| batch.into_iter().map(original).collect());
-        let (source, replaced) = (self.source.clone(), self.replaced.clone().unwrap_or_default());
-        let replaced_copies = Arc::new(AtomicU64::new(0));
-        let count = replaced_copies.clone();
+        let (source, lost) = (self.source.clone(), self.lost.clone());
+        let lost_copies = Arc::new(AtomicU64::new(0));
+        let count = lost_copies.clone();
         let copy = move |item: Item<Copied>| {
             let (found, copy) = match item {
                 Item::Entry(copy) => (Series::Own(0), copy),
@@ -220,9 +218,7 @@ impl Passes {
             if found != series && is_comparable {
                 source.found.lock().insert(found);
             }
-            let is_lost = [Series::Own(source.log), Series::Relayed(source.log)].contains(&found)
-                && source.lost.iter().any(|lost| lost.include(&copy));
-            if found == series && (is_lost || replaced.iter().any(|strays| strays.include(&copy))) {
+            if found == series && lost.include(series, &copy) {
                 count.fetch_add(1, Ordering::Relaxed);
                 return None;
             }
@@ -233,15 +229,12 @@ impl Passes {
             [Series::Own(self.source.log), Series::Relayed(self.source.log)].contains(&series)
         });
         let comparison = merge(originals.boxed(), end, copies.boxed(), on_pair).await?;
-        if let Some((strays, replaced)) = comparison.strays().zip(self.replaced.as_mut())
-            && replaced.len() < REPLACED_MAX
-        {
+        if self.lost.add(series, comparison.strays()) {
             // The series stays pending.
-            replaced.push(strays);
             return Ok(());
         }
         self.report.add(comparison.finish());
-        self.report.trimmed_at_source += replaced_copies.load(Ordering::Relaxed);
+        self.report.trimmed_at_source += lost_copies.load(Ordering::Relaxed);
         self.done.insert(series);
         Ok(())
     }

@@ -97,6 +97,9 @@ pub struct Copied {
     pub digest: Digest,
     /// When the remote stored it, in milliseconds since 1970.
     pub stored_ms: Option<u64>,
+    /// The source's incarnation that has sent it, or 0 if another cluster has restored it. `None` if the remote does
+    /// not know that.
+    pub incarnation: Option<u64>,
 }
 
 /// One step of a scan through a topic.

@@ -14,8 +14,8 @@ use super::comparison::Comparison;
 use super::provenance::{Provenance, Route};
 use super::record::{Copied, Digest, Expectation, Item, Original, Series, VerifyError};
 use super::report::Report;
-use crate::failback::follows_trimmed;
 use crate::failback::received::Received;
+use crate::failback::{follows_trimmed, incarnation_of};
 use crate::filter::{Verdict, decide};
 use crate::message::{Facts, Frame, FrameError};
 use crate::producer::watermarks::Fallback;
@@ -193,14 +193,14 @@ pub fn copies(remote: Scan<Stored>, cluster: Arc<str>) -> Scan<Copied> {
             Some(id) => (Series::Own(id.log), id.position),
             None => (Series::Relayed(facts.origin_tag().sender_log), provenance.sent_from()?),
         };
-        let copy =
-            Copied { source, position, digest: Digest::of(facts), stored_ms: stored_ms(facts) };
+        let (digest, incarnation) = (Digest::of(facts), incarnation_of(facts, &cluster));
+        let copy = Copied { source, position, digest, stored_ms: stored_ms(facts), incarnation };
         let is_plain = series == Series::Own(0) && provenance.route == Route::Direct;
         Some(if is_plain { Item::Entry(copy) } else { Item::Other(series, copy) })
     })
 }
 
-fn stored_ms(facts: &Facts<'_>) -> Option<u64> {
+pub(super) fn stored_ms(facts: &Facts<'_>) -> Option<u64> {
     facts.frame().broker_entry_metadata().ok()??.broker_timestamp
 }
 

@@ -12,18 +12,25 @@ use georepl_replicator::__private::{Continuation, ContinuationSearch, Standing, 
 use georepl_replicator::Source;
 use georepl_replicator::verify::{CopyReader, VerifyError};
 use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
 
 use self::survey::Sorted;
-use super::{Admin, text};
+use super::{Admin, CONCURRENT_TOPICS, text};
 use crate::error::Error;
 use crate::finding::counted;
-use crate::manager::watermarks::{Checked, remote_only};
+use crate::manager::watermarks::{Checked, rejoined, remote_only};
 use crate::manager::{Cause, Remote};
 use crate::source::region::lookup;
 use crate::source::{Link, Mode, Move};
 
 /// Each search holds a window of entries in memory.
 const CONCURRENT_SEARCHES: usize = 4;
+
+/// Reads the remote's copies for a limited number of searches.
+struct Reader<'a> {
+    copies: &'a dyn CopyReader,
+    searches: Semaphore,
+}
 
 /// The effect of [`Admin::rejoin`], actual or predicted.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -63,7 +70,7 @@ pub struct RejoinedTopic {
     /// The entries that the source has lost, and of which the remote keeps its copies.
     pub only_at_remote: u64,
     /// The source's entries that the remote lacks and will not get. They were skipped, expired or quarantined
-    /// after the backup.
+    /// after the backup, or a later first replication started after them.
     pub lost: u64,
     /// The first of those entries.
     #[serde(serialize_with = "text::serialize_option")]
@@ -115,7 +122,7 @@ impl Admin {
         self.find_recreated(&mut report, &with_copies, reader).await;
 
         if mode == Mode::Guarded && !conflicts.is_empty() {
-            self.rejoin_each(&mut report, &conflicts, reader, Mode::DryRun).await;
+            self.rejoin_each(&mut report, &conflicts, (remote, reader), Mode::DryRun).await;
             if !report.changed.is_empty() {
                 mode.guard(describe_cost(&report))?;
             }
@@ -132,7 +139,7 @@ impl Admin {
             let others = [&others[..], &report.unchanged].concat();
             self.record_or_warn(remote.name(), &others, &survey.answers).await?;
         }
-        self.rejoin_each(&mut report, &conflicts, reader, mode).await;
+        self.rejoin_each(&mut report, &conflicts, (remote, reader), mode).await;
         Ok(Rejoin { done: mode.applies(), ..report })
     }
 
@@ -140,16 +147,17 @@ impl Admin {
         &self,
         report: &mut Rejoin,
         conflicts: &[(&str, &Checked)],
-        reader: &dyn CopyReader,
+        (remote, reader): (&Remote, &dyn CopyReader),
         mode: Mode,
     ) {
-        let searches = conflicts.iter().map(|&(topic, checked)| match mode.applies() {
-            true => self.rejoin_topic((topic, &report.remote), reader).boxed(),
+        let reader = &Reader { copies: reader, searches: Semaphore::new(CONCURRENT_SEARCHES) };
+        let rejoins = conflicts.iter().map(|&(topic, checked)| match mode.applies() {
+            true => self.rejoin_topic(topic, remote, reader).boxed(),
             false => {
                 self.find_continuation(topic, checked, reader).map(|found| found.map(Some)).boxed()
             }
         });
-        let results = self.run_searches(searches.collect()).await;
+        let results = self.run_all(rejoins.collect()).await;
         for ((topic, _), result) in conflicts.iter().zip(results) {
             let topic = topic.to_string();
             match result {
@@ -160,10 +168,10 @@ impl Admin {
         }
     }
 
-    /// Runs a few searches at a time, reports the progress, and keeps their order.
-    async fn run_searches<T>(&self, searches: Vec<impl Future<Output = T>>) -> Vec<T> {
-        let (total, mut results) = (searches.len(), Vec::new());
-        let mut pending = stream::iter(searches).buffered(CONCURRENT_SEARCHES);
+    /// Runs the work of many topics, reports the progress, and keeps their order. Concurrent topics share their commits.
+    async fn run_all<T>(&self, work: Vec<impl Future<Output = T>>) -> Vec<T> {
+        let (total, mut results) = (work.len(), Vec::new());
+        let mut pending = stream::iter(work).buffered(CONCURRENT_TOPICS);
         while let Some(result) = pending.next().await {
             results.push(result);
             self.on_progress.iter().for_each(|report| report(results.len(), total));
@@ -174,15 +182,18 @@ impl Admin {
     /// Seeks one topic, from a new answer. `None` if another command has resolved its conflict.
     async fn rejoin_topic(
         &self,
-        link @ (topic, remote): Link<'_>,
-        reader: &dyn CopyReader,
+        topic: &str,
+        target: &Remote,
+        reader: &Reader<'_>,
     ) -> Result<Option<Continuation>, Error> {
+        let link @ (_, remote) = (topic, target.name());
         self.create_missing_cursor(link).await?;
         let answer = self.ask_and_record(link).await?.transpose()?.flatten();
         let Some(checked) = answer.filter(|checked| checked.comparison.standing == Standing::Ahead)
         else {
             return Ok(None);
         };
+        self.leave_used_ledger(topic, &checked).await?;
         let found = self.find_continuation(topic, &checked, reader).await?;
         // A replicator that has started before the record does not know the remote's incarnation.
         if let Some(replication) = self.manager.replication(topic, remote) {
@@ -206,6 +217,11 @@ impl Admin {
             }
             (moved, _) => moved?,
         };
+        if let Some(region) = self.source().region()
+            && let Err(error) = rejoined::report(region, target, &checked, &cursor.progress()).await
+        {
+            tracing::warn!(topic, remote, "the next replication will report the rejoin: {error}");
+        }
         let Continuation { only_at_remote, lost, may_repeat, .. } = found;
         tracing::warn!(
             topic,
@@ -217,6 +233,20 @@ impl Admin {
         );
         self.manager.report_dropped(link, Cause::Skip, lost).await;
         Ok(Some(found))
+    }
+
+    /// Gives the topic's next entries positions above the remote's watermark. The region has skipped those ledger IDs,
+    /// but a topic that was open before still writes to a lower one.
+    async fn leave_used_ledger(&self, topic: &str, checked: &Checked) -> Result<(), Error> {
+        let Some(last) = checked.received.watermark.filter(|_| self.source().region().is_some())
+        else {
+            return Ok(());
+        };
+        let ledger = self.topic_for(topic, Mode::Force).await?;
+        if let Some(open) = ledger.open_ledger().filter(|open| *open <= last.position.ledger) {
+            ledger.roll_over(open).await;
+        }
+        Ok(())
     }
 
     async fn has_trimmed(&self, topic: &str, entry: Position) -> bool {
@@ -239,8 +269,9 @@ impl Admin {
         &self,
         topic: &str,
         Checked { cursor, remote_topic, received, .. }: &Checked,
-        reader: &dyn CopyReader,
+        reader: &Reader<'_>,
     ) -> Result<Continuation, Error> {
+        let _turn = reader.searches.acquire().await;
         let originals = || {
             let scan = self.source().originals(topic);
             scan.map(|scan| scan.map(|(entries, _)| entries).map_err(VerifyError::failed)).boxed()
@@ -252,7 +283,7 @@ impl Admin {
             is_region,
             originals: &originals,
             received,
-            reader,
+            reader: reader.copies,
             source,
         };
         let found = search.run().await?;

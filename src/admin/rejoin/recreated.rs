@@ -23,7 +23,7 @@ impl Admin {
     ) {
         let counts =
             topics.iter().map(|(topic, name)| self.count_earlier_copies(topic, name, reader));
-        let counts = self.run_searches(counts.collect()).await;
+        let counts = self.run_all(counts.collect()).await;
         for ((topic, _), count) in topics.iter().zip(counts) {
             match count {
                 Ok(0) => {}

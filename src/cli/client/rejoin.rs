@@ -85,8 +85,8 @@ fn costs(found: &RejoinedTopic, remote: &str) -> Vec<Finding> {
     let hole = found.first_lost.map(|first| {
         let lost = counted(found.lost, "entry");
         format!(
-            "keeps a hole of {lost} at {remote}, from {first} on; they were skipped, expired or quarantined \
-             after the backup, and georepl seek can send them with all later ones"
+            "keeps a hole of {lost} at {remote}, from {first} on; they were skipped, expired, quarantined \
+             or left out by a late start after the backup, and georepl seek can send them with all later ones"
         )
     });
     let repeats = (found.may_repeat > 0)

@@ -7,6 +7,7 @@ mod question;
 mod queue;
 mod record;
 mod registry;
+pub(crate) mod rejoined;
 pub(crate) mod remote_only;
 mod watch;
 

@@ -472,7 +472,11 @@ impl World {
         };
         let incarnation = link.progress.incarnation;
         let origin = Origin { incarnation, ledger: 0, entry: at.entry.get(), checksum };
-        remote.history.record((names.0, Incarnation(link.progress.incarnation)), &arrival, position(remote.entries.len()));
+        remote.history.record(
+            (names.0, Incarnation(link.progress.incarnation)),
+            &arrival,
+            position(remote.entries.len()),
+        );
         remote.append(&sent.head, &sent.payload, Some(origin));
         if arrival.is_returned() {
             remote.returns.accepted(&sender);

@@ -44,7 +44,13 @@ pub fn samples() -> Vec<Bytes> {
     let (first, second, cluster) = (position(7, 0), position(7, 1), "west".to_owned());
     let watermark = Watermark { incarnation: Incarnation(3), position: first, checksum: 9 };
     let refused = Receipt::Refused(second, Refusal { message: "too large".into() });
-    let copy = Copied { source: first, position: second, digest: Digest([1; 32]), stored_ms: None };
+    let copy = Copied {
+        source: first,
+        position: second,
+        digest: Digest([1; 32]),
+        stored_ms: None,
+        incarnation: None,
+    };
     let (asked, newest) = (Incarnation(1), Incarnation(3));
     let messages = [
         Message::Hello(Hello { version_min: 1, version_max: 2, cluster, keep_alive_ms: 15_000 }),

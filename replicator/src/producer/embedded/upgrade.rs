@@ -15,7 +15,7 @@ use georepl_cursor::{ManagedCursor, PersistError, Progress};
 
 use super::EmbeddedTopic;
 use super::keeping::{
-    HELD_INCARNATION, INCARNATION, InvalidSource, LEDGER, Known, from_properties, history_in,
+    HELD_INCARNATION, INCARNATION, InvalidSource, Known, LEDGER, from_properties, history_in,
 };
 use crate::failback::{Arrival, History, Properties, Request};
 use crate::message::Frame;

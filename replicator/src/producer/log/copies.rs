@@ -44,6 +44,7 @@ impl Entries {
             return None;
         }
         let (source, position) = (mark.entry.position, TopicLog::position(index));
-        Some(Copied { source, position, digest: digest.finish(), stored_ms: None })
+        let incarnation = Some(mark.entry.incarnation.0);
+        Some(Copied { source, position, digest: digest.finish(), stored_ms: None, incarnation })
     }
 }

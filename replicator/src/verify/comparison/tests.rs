@@ -23,7 +23,13 @@ fn acknowledged(numbers: impl IntoIterator<Item = u64>) -> Vec<Item<Original>> {
 fn altered(copies: impl IntoIterator<Item = (u64, bool)>) -> Vec<Item<Copied>> {
     let copy = |((number, changed), index): ((u64, bool), u64)| {
         let digest = Digest([changed.into(); 32]);
-        Item::Entry(Copied { source: at(number), position: at(index), digest, stored_ms: None })
+        Item::Entry(Copied {
+            source: at(number),
+            position: at(index),
+            digest,
+            stored_ms: None,
+            incarnation: None,
+        })
     };
     copies.into_iter().zip(1000..).map(copy).collect()
 }

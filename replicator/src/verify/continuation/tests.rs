@@ -25,7 +25,13 @@ impl CopyReader for Remote {
             match letter {
                 b'.' => None,
                 b'-' => Some(Item::Trimmed),
-                _ => Some(Item::Entry(Copied { source, position, digest, stored_ms: Some(5) })),
+                _ => Some(Item::Entry(Copied {
+                    source,
+                    position,
+                    digest,
+                    stored_ms: Some(5),
+                    incarnation: Some(1),
+                })),
             }
         };
         Ok(stream::iter([Ok(self.0.bytes().enumerate().filter_map(item).collect())]).boxed())
