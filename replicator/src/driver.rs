@@ -403,8 +403,7 @@ impl Task {
                 if !self.link.opened(id, session) {
                     return;
                 }
-                let (progress, log) = (self.shared.source.progress(), self.shared.log_id());
-                self.selection = Selection::new(&progress, log, theirs);
+                self.selection = self.shared.selection(theirs);
                 Input::Opened { session: id, held }
             }
             Event::Resync { id, resync: planned } => {
