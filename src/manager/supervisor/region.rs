@@ -253,7 +253,27 @@ impl<'a> RegionAttempt<'a> {
             true => StartAt::Earliest,
             false => self.first_start().await?.resolve(topic).await?,
         };
+        let end = search::position_at(topic, topic.end());
+        let start = match start {
+            StartAt::Latest if self.continues_lost_topic(topic).await => StartAt::Earliest,
+            // Entries may have been published while the remote was asked.
+            StartAt::Latest => end,
+            start => start,
+        };
         lookup::open_cursor(topic, remote, start).await
+    }
+
+    /// Whether the remote has this region's copies of an earlier topic of this name. That replication has started long
+    /// ago, so `latest` must not skip the messages of the new topic.
+    async fn continues_lost_topic(&self, topic: &ManagedLedger) -> bool {
+        let is_whole = topic.end() > topic.start() && topic.trimmed_entries().await == 0;
+        let Some(watch) = self.job.watch.as_ref().filter(|_| is_whole) else { return false };
+        let received = timeout(FIRST_CONTACT_TIMEOUT, watch.received(self.job.topic())).await;
+        let (Ok(Some(received)), Ok(instance)) = (received, self.region.instance().await) else {
+            return false;
+        };
+        received.watermark.is_some_and(|last| topic.is_trimmed(last.position))
+            && !received.is_of_other_region(self.region.name(), instance)
     }
 
     /// What the rules have held for the remote counts as a cursor, which no later start moves.
