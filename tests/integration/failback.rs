@@ -1,8 +1,10 @@
 //! Restores, forwarding, and the schemas that travel with them.
 
 mod backups;
+mod directories;
 mod history;
 mod mesh;
+mod rejoined;
 mod reports;
 mod standby;
 mod watermarks;

@@ -5,15 +5,13 @@
 //! messages in both regions judge every report.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::path::Path;
 
-use georepl::__private::{prepare_for_recreation, remove_drained, with_remote};
+use georepl::__private::{prepare_for_recreation, remove_drained};
 use georepl::Message;
 use georepl::admin::{Rejoin, ReplicationStatus};
 use georepl::cursor::Retention;
-use tempfile::TempDir;
 
+use super::directories::{Directories, Link, text_of};
 use super::*;
 
 const EVENTS: usize = 4;
@@ -21,13 +19,10 @@ const ADVICE_ROUNDS_MAX: usize = 8;
 const WEST: &str = "west";
 const EAST: &str = "east";
 
-type Link = (&'static str, &'static str);
-
 struct World {
-    directory: TempDir,
     random: fastrand::Rng,
     links: &'static [Link],
-    regions: BTreeMap<&'static str, Arc<Region>>,
+    regions: Directories,
     topics: Vec<String>,
     published: u64,
     /// By region, `published` at its last backup.
@@ -40,13 +35,8 @@ struct World {
     skipped: BTreeSet<String>,
     /// Those of them that their origin's backup still has to send.
     skipped_since_backup: BTreeSet<String>,
-    /// The topics that a seek has continued. `verify` then reports the copies of the lost messages.
+    /// The topics that a seek has continued.
     sought: BTreeSet<String>,
-    /// By region and topic, the lost messages that a rejoin has recorded in the cursor.
-    recorded: BTreeMap<(&'static str, String), BTreeSet<String>>,
-    /// Those of them whose topic a later restore has lost again. If the recreated topic needs no seek, no rejoin
-    /// records them again, and `verify` reports their copies.
-    forgotten: BTreeSet<String>,
 }
 
 #[tokio::test]
@@ -80,22 +70,8 @@ async fn live_through(first: u64, histories: u64) {
             }
             world.recover().await;
         }
-        for name in [WEST, EAST] {
-            world.close(name).await;
-        }
+        world.regions.close_all().await;
     }
-}
-
-fn text_of(entry: &georepl::cursor::Entry) -> String {
-    String::from_utf8(Frame::parse(entry.payload.clone()).unwrap().payload().into()).unwrap()
-}
-
-fn copy_directory(from: &Path, to: &Path) {
-    if to.exists() {
-        fs::remove_dir_all(to).unwrap();
-    }
-    let copied = std::process::Command::new("cp").arg("-a").args([from, to]).status();
-    assert!(copied.unwrap().success());
 }
 
 impl World {
@@ -103,10 +79,9 @@ impl World {
         let links = [&[(WEST, EAST)][..], &[(WEST, EAST), (EAST, WEST)]][seed as usize % 2];
         println!("GEOREPL_SEED={seed}: {links:?}");
         let mut world = Self {
-            directory: tempfile::tempdir().unwrap(),
             random: fastrand::Rng::with_seed(seed),
             links,
-            regions: BTreeMap::new(),
+            regions: Directories::new(&[WEST, EAST]).await,
             topics: Vec::new(),
             published: 0,
             backed_up: BTreeMap::new(),
@@ -115,12 +90,7 @@ impl World {
             skipped: BTreeSet::new(),
             skipped_since_backup: BTreeSet::new(),
             sought: BTreeSet::new(),
-            recorded: BTreeMap::new(),
-            forgotten: BTreeSet::new(),
         };
-        for name in [WEST, EAST] {
-            world.open(name).await;
-        }
         for _ in 0..3 {
             let topic = world.new_topic();
             for (from, _) in links {
@@ -315,7 +285,7 @@ impl World {
 
     /// Compares the dry run with the messages, and with the real run.
     async fn rejoin(&mut self, link @ (from, to): Link, topics: &[String]) -> Rejoin {
-        let (admin, remote) = (self.admin(link), self.remote(to));
+        let (admin, remote) = (self.admin(link), self.regions.remote(to));
         let rejoin = |mode| admin.rejoin(&remote, &*self.regions[to], topics, mode);
         let plan = rejoin(Mode::DryRun).await.unwrap();
         println!("{from} rejoins {to}: {plan:?}");
@@ -351,11 +321,7 @@ impl World {
             // The backup may be older than the rejoin that has counted the earlier ones.
             let only_there = among(&self.lost) - among(&self.lost_earlier)..=among(&self.lost);
             assert!(only_there.contains(&found.only_at_remote), "{found:?}: {copies:?}");
-            let recorded =
-                BTreeSet::from_iter(copies.into_iter().filter(|copy| self.lost.contains(copy)));
-            self.lost_earlier.extend(recorded.iter().cloned());
-            self.forgotten.retain(|message| !recorded.contains(message));
-            self.recorded.insert((from, found.topic.clone()), recorded);
+            self.lost_earlier.extend(copies.into_iter().filter(|copy| self.lost.contains(copy)));
         }
         done
     }
@@ -380,61 +346,28 @@ impl World {
                 );
                 let admin = self.admin(link);
                 let report = admin.verify(&topic, to, &*self.regions[to], || ()).await.unwrap();
-                let is_sought = self.sought.contains(&topic);
-                let unexpected = copies.iter().filter(|copy| {
-                    self.forgotten.contains(*copy) || (is_sought && self.lost.contains(*copy))
-                });
-                let faults = lacking.len()..=lacking.len() + unexpected.count();
                 assert!(
-                    faults.contains(&(report.faults() as usize)) && report.problems.is_empty(),
-                    "{from}, {topic}: {faults:?}, {report:?}"
+                    report.faults() == lacking.len() as u64 && report.problems.is_empty(),
+                    "{from}, {topic}: {lacking:?}, {report:?}"
                 );
             }
         }
     }
 
     async fn back_up(&mut self, name: &'static str) {
-        println!("{name} is backed up");
-        self.close(name).await;
-        let path = self.directory.path().join(name);
-        copy_directory(&path, &path.with_extension("backup"));
-        self.open(name).await;
+        self.regions.back_up(name, "backup").await;
         self.backed_up.insert(name, self.published);
         self.skipped_since_backup.retain(|message| !message.starts_with(name));
     }
 
     async fn restore(&mut self, name: &'static str) {
-        println!("{name} is restored");
-        self.close(name).await;
-        let path = self.directory.path().join(name);
-        copy_directory(&path.with_extension("backup"), &path);
+        self.regions.restore(name, "backup").await;
         let newer = self.backed_up[name] + 1..=self.published;
         self.lost.extend(newer.map(|number| format!("{name} {number}")));
-        self.open(name).await;
-        let kept = self.topics_of(name).await;
-        let lost_again = self
-            .recorded
-            .extract_if(.., |(region, topic), _| *region == name && !kept.contains(topic));
-        self.forgotten.extend(lost_again.flat_map(|(_, messages)| messages));
     }
 
-    async fn open(&mut self, name: &'static str) {
-        let region = Region::open(self.directory.path().join(name)).await.unwrap();
-        self.regions.insert(name, Arc::new(region));
-    }
-
-    async fn close(&mut self, name: &str) {
-        let region = self.regions.remove(name).unwrap();
-        region.close().await.unwrap();
-        until(|| Arc::strong_count(&region) == 1).await;
-    }
-
-    fn remote(&self, name: &str) -> Remote {
-        Remote::region(self.regions[name].clone())
-    }
-
-    fn admin(&self, (from, to): Link) -> Admin {
-        with_remote(&Admin::new(Manager::new(self.regions[from].clone())), self.remote(to))
+    fn admin(&self, link: Link) -> Admin {
+        self.regions.admin(link)
     }
 
     fn new_topic(&mut self) -> String {
@@ -462,11 +395,9 @@ impl World {
 
     /// The messages in the region `name` that were published in `origin`.
     async fn own(&self, name: &str, origin: &str, topic: &str) -> Vec<String> {
-        let Some(ledger) = self.regions[name].inspect(topic).await.unwrap() else {
-            return Vec::new();
-        };
-        let all = entries(&ledger).await;
-        all.iter().map(text_of).filter(|message| message.starts_with(origin)).collect()
+        let mut messages = self.regions.messages(name, topic).await;
+        messages.retain(|message| message.starts_with(origin));
+        messages
     }
 
     async fn lacking(&self, (from, to): Link, topic: &str) -> Vec<String> {
@@ -495,7 +426,7 @@ impl World {
 
     /// As `replicate --all`. Returns whether all topics have succeeded.
     async fn replicate_all(&self, link @ (from, to): Link) -> bool {
-        prepare_for_recreation(self.admin(link).manager(), &self.remote(to)).await.unwrap();
+        prepare_for_recreation(self.admin(link).manager(), &self.regions.remote(to)).await.unwrap();
         let mut has_succeeded = true;
         for topic in self.topics_of(from).await {
             has_succeeded &= self.replicate(link, &topic).await.is_none();
@@ -504,15 +435,7 @@ impl World {
     }
 
     /// Returns the failure.
-    async fn replicate(&self, (from, to): Link, topic: &str) -> Option<String> {
-        let manager = Manager::new(self.regions[from].clone());
-        let replication = manager.start(topic, &self.remote(to), Options::new().until_drained());
-        let replication = replication.unwrap();
-        let finished = tokio::time::timeout(TIMEOUT, replication.finished()).await;
-        let Progress { published, failed, .. } = finished.unwrap();
-        if published > 0 || failed.is_some() {
-            println!("{from} sends {published} of {topic}: {failed:?}");
-        }
-        failed
+    async fn replicate(&self, link: Link, topic: &str) -> Option<String> {
+        self.regions.replicate(link, topic, Options::new()).await
     }
 }

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use georepl::admin::Mode;
 use georepl::cursor::{ManagedLedgerConfig, Retention};
 use georepl::manager::{Rule, Rules, State};
+use georepl::replicator::Poison;
 use georepl::replicator::verify::Report;
-use georepl::replicator::{Poison, SessionId};
 
 use super::*;
 
