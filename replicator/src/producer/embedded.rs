@@ -237,7 +237,9 @@ impl EmbeddedTopic {
             let entries = checked.into_iter().map(stamp).collect();
             inner.ledger.append_batch(permit, entries)
         };
-        self.checkpoint_if_due();
+        if self.take_due_checkpoint() {
+            self.start_checkpoint();
+        }
         let inner = self.0.clone();
         Ok(async move {
             append.await.map_err(|error| {
@@ -296,29 +298,29 @@ impl EmbeddedTopic {
         Ok(OpenedSession { watermark, session })
     }
 
-    /// Lets the sources be kept in the background, when enough was appended since the last time.
-    fn checkpoint_if_due(&self) {
-        let due = {
-            let mut state = self.0.state.lock();
-            let (entries, bytes) = state.unkept;
-            let due = self.0.keeper.begun()
-                && (entries >= CHECKPOINT_ENTRIES || bytes >= CHECKPOINT_BYTES);
-            if due {
-                state.unkept = (0, 0);
-            }
-            due
-        };
-        if due {
-            let topic = self.clone();
-            tokio::spawn(async move {
-                if let Err(error) = topic.0.keep().await {
-                    tracing::warn!(
-                        topic = topic.ledger().name(),
-                        "cannot checkpoint the watermarks; will retry: {error}"
-                    );
-                }
-            });
+    /// Whether enough was appended for the next checkpoint. The caller of a `true` result starts it.
+    fn take_due_checkpoint(&self) -> bool {
+        let mut state = self.0.state.lock();
+        let (entries, bytes) = state.unkept;
+        let is_due =
+            self.0.keeper.begun() && (entries >= CHECKPOINT_ENTRIES || bytes >= CHECKPOINT_BYTES);
+        if is_due {
+            state.unkept = (0, 0);
         }
+        is_due
+    }
+
+    /// Checkpoints the watermarks in the background.
+    fn start_checkpoint(&self) {
+        let topic = self.clone();
+        tokio::spawn(async move {
+            if let Err(error) = topic.0.keep().await {
+                tracing::warn!(
+                    topic = topic.ledger().name(),
+                    "cannot checkpoint the watermarks; will retry: {error}"
+                );
+            }
+        });
     }
 }
 

@@ -203,3 +203,18 @@ fn reader_at_the_end_of_an_expired_topic_has_missed_nothing_after_a_restart() {
         assert_eq!(next.each_ref().map(trimmed), [true, false]);
     }
 }
+
+#[test]
+fn receiver_returns_to_its_retention_size_after_a_burst() {
+    let site = Site::new();
+    let large = Vec::from_iter((0..300).map(|n| format!("{n} {}", "x".repeat(100_000))));
+    assert_ok(&publish(&site.west, &large));
+    let _east = site.daemon("east", "[retention]\nsize = '1MiB'\n");
+    let east = site.region_of("east");
+    assert_ok(&run(&["replicate", "--from", &site.west, "--to", &east, "orders"]));
+    // The watermarks' checkpoint retains up to 4 MiB more.
+    until("a trim of the receiver", || {
+        let status = report(&on(&east, &["status", "--json"]));
+        status["topics"][0]["entries"].as_u64().filter(|entries| (10..70).contains(entries))
+    });
+}

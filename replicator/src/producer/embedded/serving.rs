@@ -78,6 +78,9 @@ struct Decided {
     receipts: Vec<Receipt>,
     /// Of the appended entries. The last plain one stands for all plain ones.
     arrivals: Arrivals,
+    /// The checkpoint starts when the append is durable. An earlier one could not pass the entries in flight, and would
+    /// keep the end of a burst from being trimmed.
+    is_checkpoint_due: bool,
 }
 
 #[derive(Default)]
@@ -273,14 +276,14 @@ impl Serving {
             });
         }
         if entries.is_empty() {
-            return Ok(Decided { append: None, receipts, arrivals });
+            return Ok(Decided { append: None, receipts, arrivals, is_checkpoint_due: false });
         }
         let (taken, append) = (entries.len(), inner.ledger.append_batch(permit, entries));
         let inbound = state.sources.get_mut(&self.cluster).expect("a source stays known");
         inbound.in_doubt.extend((0..taken as u64).map(|n| append.first_offset().plus(n)));
         drop(guard);
-        self.topic.checkpoint_if_due();
-        Ok(Decided { append: Some((append, taken)), receipts, arrivals })
+        let is_checkpoint_due = self.topic.take_due_checkpoint();
+        Ok(Decided { append: Some((append, taken)), receipts, arrivals, is_checkpoint_due })
     }
 
     /// By which the entry is known again when the topic is opened.
@@ -324,7 +327,9 @@ impl Serving {
     }
 
     async fn answer(&self, mut decisions: mpsc::UnboundedReceiver<Decided>) {
-        while let Some(Decided { append, receipts, arrivals }) = decisions.recv().await {
+        while let Some(Decided { append, receipts, arrivals, is_checkpoint_due }) =
+            decisions.recv().await
+        {
             if let Some((append, taken)) = append {
                 match append.await {
                     Ok(positions) => self.durable(taken, &arrivals, positions[0]),
@@ -333,6 +338,9 @@ impl Serving {
                         return self.events.lost(error.to_string());
                     }
                 }
+            }
+            if is_checkpoint_due {
+                self.topic.start_checkpoint();
             }
             if !arrivals.others.is_empty() {
                 self.topic.0.report_restores();
