@@ -36,7 +36,7 @@ fn in_last_release(name: &str) -> String {
 
 impl Regions {
     /// The regions `west` and `east` of each release.
-    fn all() -> [Self; 5] {
+    fn all() -> [Self; 6] {
         released::in_each_release("regions.tar.gz").map(|archive| Self::of(&archive))
     }
 

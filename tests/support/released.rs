@@ -6,11 +6,12 @@ use std::process::Command;
 use serde_json::Value;
 
 /// The directories of the releases that have stored rules, policies and a cut-over.
-pub const SINCE_0_1_2: [&str; 3] = ["0.1.2", "0.1.3", "0.1.4"];
+pub const SINCE_0_1_2: [&str; 4] = ["0.1.2", "0.1.3", "0.1.4", "0.1.5"];
 
 /// The names of a fixture that every release has, oldest first.
-pub fn in_each_release(name: &str) -> [String; 5] {
-    ["", "0.1.1/", "0.1.2/", "0.1.3/", "0.1.4/"].map(|directory| format!("{directory}{name}"))
+pub fn in_each_release(name: &str) -> [String; 6] {
+    ["", "0.1.1/", "0.1.2/", "0.1.3/", "0.1.4/", "0.1.5/"]
+        .map(|directory| format!("{directory}{name}"))
 }
 
 /// Where a fixture is.

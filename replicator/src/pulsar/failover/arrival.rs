@@ -283,6 +283,20 @@ mod tests {
     }
 
     #[test]
+    fn records_of_release_0_1_5_for_a_rebuilt_source_and_a_partition_are_read_whole() {
+        let stored = fixture("0.1.5/rebuilt.json");
+        let rebuilt = Arrival::decode(&stored).unwrap();
+        assert!(rebuilt.lost_end.is_some());
+        assert_eq!(json!(rebuilt).to_string(), stored);
+
+        let shared: Value = fixture("0.1.5/shared.json").parse().unwrap();
+        let properties = &shared["east"]["partition"];
+        let arrival = &Arrival::all_in(properties)["west"];
+        assert!(arrival.has_moved("billing"));
+        assert_eq!(json!(arrival).to_string(), properties["georepl.moved-from.west"]);
+    }
+
+    #[test]
     fn stored_record_of_a_two_way_replication_is_read_and_written_unchanged() {
         let stored = STORED.replace("}}}", r#"}},"is_two_way":true}"#);
         let arrival: Arrival = serde_json::from_str(&stored).unwrap();

@@ -269,13 +269,22 @@ mod tests {
         }
     }
 
-    /// Every later release must read it.
     #[test]
-    fn record_with_its_original_and_the_operators_consent_is_stable() {
-        let stored = r#"{"claims":{},"is_shared":true,"original":"shop/eu","waiting":{}}"#;
-        let record: Provenance = serde_json::from_str(stored).unwrap();
-        assert_eq!((record.original.as_deref(), record.is_shared), (Some("shop/eu"), true));
-        assert_eq!(json!(record).to_string(), stored);
+    fn records_of_release_0_1_5_in_a_shared_namespace_are_read_whole() {
+        let file =
+            concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/fixtures/released/0.1.5/shared.json");
+        let shared: serde_json::Value = std::fs::read_to_string(file).unwrap().parse().unwrap();
+        let decode = |resource: &str, key: &str| {
+            let stored = shared["east"][resource][key].as_str().unwrap();
+            let record = Provenance::decode(stored).unwrap();
+            assert_eq!(json!(record).to_string(), stored);
+            (record.original, record.is_shared)
+        };
+        let namespace = decode("namespace", "georepl.policies.west.public.mapped");
+        assert_eq!(namespace, (Some("public/mapped".into()), true));
+        let topic = decode("topic", "georepl.policies.west");
+        assert_eq!(topic, (Some("persistent://public/mapped/orders".into()), false));
+        assert_eq!(decode("partition", "georepl.partition.west"), (None, false));
     }
 
     #[test]

@@ -342,7 +342,7 @@ mod tests {
     #[test]
     fn records_of_release_0_1_5_are_read_whole() {
         let fixtures = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/fixtures/released/0.1.5");
-        for file in ["anchor.json", "two-way.json"] {
+        for file in ["anchor.json", "two-way.json", "mapped.json"] {
             let stored = std::fs::read_to_string(format!("{fixtures}/{file}")).unwrap();
             let record = Record::decode(&stored).unwrap();
             assert!(record.place.entries > 0 && !record.notes.is_empty(), "{file}");
