@@ -212,12 +212,16 @@ impl Inner {
     }
 
     /// Starts a task that closes full ledgers and begins the next until one has room for all that
-    /// waits. Of two tasks the first does it all, and the other finds nothing left to do.
+    /// waits. Several such tasks take turns.
     pub(super) fn start_rollover(self: &Arc<Self>) -> JoinHandle<()> {
         let inner = self.clone();
         self.runtime.spawn(async move {
-            let mut record = inner.record.lock().await;
-            while inner.is_rolling_over() {
+            loop {
+                // Each rollover locks the record again, so that trimming keeps up with a long burst.
+                let mut record = inner.record.lock().await;
+                if !inner.is_rolling_over() {
+                    return;
+                }
                 if let Err(refusal) = inner.begin_next(&mut record).await {
                     return inner.fail(refusal);
                 }
