@@ -217,11 +217,6 @@ impl Admin {
             }
             (moved, _) => moved?,
         };
-        if let Some(region) = self.source().region()
-            && let Err(error) = rejoined::report(region, target, &checked, &cursor.progress()).await
-        {
-            tracing::warn!(topic, remote, "the next replication will report the rejoin: {error}");
-        }
         let Continuation { only_at_remote, lost, may_repeat, .. } = found;
         tracing::warn!(
             topic,
@@ -232,6 +227,14 @@ impl Admin {
             "an operator continued the replication after a restore of the source"
         );
         self.manager.report_dropped(link, Cause::Skip, lost).await;
+        if let Some(region) = self.source().region()
+            && let Err(error) = rejoined::report(region, target, &checked, &cursor.progress()).await
+        {
+            return Err(Error::other(format!(
+                "the topic continues, but {remote} has not recorded that, and a failback from there could \
+                 drop messages: {error}; replicate the topic to {remote} once"
+            )));
+        }
         Ok(Some(found))
     }
 
