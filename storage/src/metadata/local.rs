@@ -62,7 +62,7 @@ struct DiskHealth {
 /// A request to the thread. If it is dropped without a response, its outcome is unknown.
 trait Operation: Send {
     fn apply(&mut self, state: &mut State);
-    /// Responds after the commit. If that has failed, the state is as it was before the commit's operations.
+    /// Responds after the commit. If that has failed, its changes may have been undone.
     fn respond(self: Box<Self>, committed: Result<(), &FileError>, state: &mut State);
 }
 
@@ -277,12 +277,13 @@ fn serve(
             patience = Patience::after_commit(operations.len());
         }
         match &committed {
-            Ok(()) => state.keep(),
-            Err(error) => {
-                state.undo();
-                tracing::error!(%error, "cannot write the metadata");
-                health.lock().last_failure = Some((Instant::now(), error.to_string()));
-            }
+            // A moved file has the changes, so a caller that reads them back can still close its ledger.
+            Ok(()) | Err(FileError::Misplaced { .. }) => state.keep(),
+            Err(_) => state.undo(),
+        }
+        if let Err(error) = &committed {
+            tracing::error!(%error, "cannot write the metadata");
+            health.lock().last_failure = Some((Instant::now(), error.to_string()));
         }
         mirror.create_missing(state.content());
         health.lock().warning = mirror.warning();

@@ -63,7 +63,7 @@ impl Mirror {
     }
 
     /// Stores the content, which differs from that of the last successful commit in these keys and in the counters.
-    /// After an error, the caller undoes the changes, and the next commit undoes them in the files. Blocks.
+    /// After an error, the caller may undo the changes, and the next commit writes these keys again. Blocks.
     pub(super) fn commit(&mut self, content: &Content, changed: &[&str]) -> Result<(), FileError> {
         self.mark_outdated(changed);
         let outcomes = in_parallel(&mut self.replicas, |replica| replica.commit(content));
