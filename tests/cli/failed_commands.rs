@@ -278,9 +278,10 @@ fn publisher_that_cannot_take_the_region_over_says_what_is_durable() {
     assert!(arrives(&site.west, &["one"]));
     let (manifest, away) = (site.file("region.json"), site.file("away"));
     fs::rename(&manifest, &away).expect("it is there");
+    fs::write(&manifest, r#"{"format": 3}"#).expect("it is writable");
     assert_ok(&holder.end());
     let outcome = publisher.outcome();
-    assert_refused(&outcome, 1, "region.json is missing, but");
+    assert_refused(&outcome, 1, "has format 3");
     assert_refused(&outcome, 1, "1 lines are in the topic and durable, the last at ");
     assert_refused(&outcome, 1, "; resume at line 2");
     fs::rename(&away, &manifest).expect("they are on one disk");

@@ -197,22 +197,18 @@ fn newer_and_damaged_regions_are_named_and_not_touched() {
 fn region_serves_without_a_bookie_and_says_so() {
     let site = Site::new();
     site.publish(&["one"]);
-    let damage = |n: usize| {
-        let file = site.file(&format!("bookie-west-bookie-{n}.redb"));
-        let bookie = fs::read(&file).expect("it was written");
-        fs::write(file, &bookie[..1_000]).expect("it is writable");
-    };
-    damage(1);
+    fs::remove_file(site.file("bookie-west-bookie-1.redb")).expect("it was written");
     let status = site.on_west(&["status", "--json"]);
     assert_eq!(status.status.code(), Some(1));
     let told = report(&status);
     let bookie = &told["bookies"][0];
     assert_eq!((&bookie["bookie"], &bookie["state"]), (&"west-bookie-1".into(), &"missing".into()));
-    assert!(bookie["reason"].as_str().expect("a text").contains("damaged"), "{bookie}");
+    assert!(bookie["reason"].as_str().expect("a text").contains("is missing"), "{bookie}");
     assert!(words(&status).1.contains("west-bookie-1"));
     site.publish(&["two"]);
     assert_eq!(Site::consumed(&site.west), ["one", "two"]);
-    damage(2);
+    // A damaged bookie is replaced only if it is the only unusable one.
+    fs::write(site.file("bookie-west-bookie-2.redb"), "damaged").expect("it is writable");
     assert_refused(&site.on_west(&["consume", "orders"]), 1, "2 of the 3 bookies");
 }
 

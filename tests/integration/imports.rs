@@ -40,8 +40,9 @@ fn read_modules(directory: &Path, module: &[String], imports: &mut Imports) {
 /// item of `module`, which makes no edge.
 fn paths_in(source: &str, module: &[String]) -> Vec<Name> {
     let lines = source.lines().take_while(|line| *line != "mod tests {");
-    let code =
-        lines.map(|line| line.split("//").next().unwrap_or(line)).collect::<Vec<_>>().join(" ");
+    let lines = lines.map(|line| line.split("//").next().unwrap_or(line));
+    // A log target in a string is no import.
+    let code = lines.flat_map(|line| line.split('"').step_by(2)).collect::<Vec<_>>().join(" ");
     let is_path = |c: char| c.is_alphanumeric() || c == '_' || c == ':';
     let (mut prefixes, mut paths) = (vec![String::new()], Vec::new());
     for token in code.split_inclusive(|c| !is_path(c)) {

@@ -312,11 +312,9 @@ fn assert_repaired(patient: &Patient, name: &str, damages: Vec<Damage>, rng: &mu
         assert_eq!(consumed(&site.west).as_ref(), Ok(&patient.lines));
         if name.starts_with("bookie-") {
             assert_ok(&publish(&site.west, &more));
-            // A daemon does both in the background. The check finds corrupt entries that no read has met.
-            if !site.on_west(&["ledger", "check"]).status.success() {
-                assert_ok(&site.on_west(&["autorecovery", "run", "--once"]));
-                assert_ok(&site.on_west(&["ledger", "check"]));
-            }
+            // A daemon does this in the background.
+            assert_ok(&site.on_west(&["autorecovery", "run", "--once", "--check"]));
+            assert_ok(&site.on_west(&["ledger", "check"]));
         } else {
             patient.damage(if name == METADATA { MIRROR } else { METADATA }, Damage::Gone, rng);
             assert_ok(&publish(&site.west, &more));

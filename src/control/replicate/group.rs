@@ -337,8 +337,13 @@ mod tests {
             let Ok(too_early) = manager.start(ORDERS, &east, options) else { break operation };
             tokio::join!(operation, too_early.finished());
         };
-        let request =
-            json!({ "to": "pulsar://127.0.0.1:1#east", "topics": [ORDERS], "until": Until::End });
+        let request = json!({
+            "to": "pulsar://127.0.0.1:1#east",
+            "topics": [ORDERS],
+            "until": Until::End,
+            "create_topics": false,
+            "settings": crate::control::protocol::ReplicateSettings::default(),
+        });
         let request = serde_json::from_value(request).unwrap();
         let mut group = Group::new(&manager, &east, &request, None);
         tokio::join!(biased; group.start(&request.topics), operation);
