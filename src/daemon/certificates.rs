@@ -168,10 +168,10 @@ fn check_own(
             "peers refuse a CA's certificate; issue one with basicConstraints=CA:FALSE".into()
         );
     }
-    let usage = certificate.extended_key_usage().ok().flatten().map(|it| it.value);
+    let usage = certificate.extended_key_usage().ok().flatten().map(|extension| extension.value);
     let (is_usable, needed) = match role {
-        Role::PeerClient => (usage.is_none_or(|it| it.client_auth), "clientAuth"),
-        _ => (usage.is_none_or(|it| it.server_auth), "serverAuth"),
+        Role::PeerClient => (usage.is_none_or(|usage| usage.client_auth), "clientAuth"),
+        _ => (usage.is_none_or(|usage| usage.server_auth), "serverAuth"),
     };
     if !is_usable {
         return Err(format!("the certificate lacks extendedKeyUsage={needed}; issue one with it"));
@@ -185,11 +185,12 @@ fn check_own(
                 .into(),
         );
     };
-    let names = Vec::from_iter(alternatives.value.general_names.iter().filter_map(|it| match it {
-        GeneralName::DNSName(name) => Some(*name),
-        GeneralName::URI(uri) => uri.strip_prefix("urn:georepl:"),
-        _ => None,
-    }));
+    let names =
+        Vec::from_iter(alternatives.value.general_names.iter().filter_map(|name| match name {
+            GeneralName::DNSName(name) => Some(*name),
+            GeneralName::URI(uri) => uri.strip_prefix("urn:georepl:"),
+            _ => None,
+        }));
     let Some(own) = regions.own.as_deref().filter(|own| !names.contains(own)) else {
         return Ok(None);
     };

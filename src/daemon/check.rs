@@ -14,7 +14,7 @@ use crate::control::say;
 /// Validates the file and its secrets, warns of what is doubtful, and returns a summary.
 pub(crate) fn check(file: SettingsFile<'_>) -> Result<String, Error> {
     let (settings, warnings) = load_checked(file)?;
-    warnings.iter().for_each(|it| say(format_args!("warning: {it}")));
+    warnings.iter().for_each(|warning| say(format_args!("warning: {warning}")));
     let config = settings.config;
     let count = |count, noun| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
     let (remotes, rules) =

@@ -111,7 +111,7 @@ impl Admission {
     fn evict(&self) {
         let mut places = self.places.lock();
         let idle = places.iter().filter_map(|(id, it)| Some((it.is_trusted, it.idle_since?, *id)));
-        if let Some((.., id)) = idle.min().filter(|it| it.1.elapsed() >= self.grace)
+        if let Some((.., id)) = idle.min().filter(|oldest| oldest.1.elapsed() >= self.grace)
             && let Some(place) = places.remove(&id)
         {
             place.evicted.notify_one();
