@@ -116,7 +116,7 @@ impl PartitionSync {
     }
 
     /// `None` if the remote lacks the topic. Call it before reading the positions for [`settle`](Self::settle).
-    /// The round discards a reading of the source that is too old for that.
+    /// This call discards a reading of the source that is too old for that.
     pub async fn remote_state(
         &mut self,
         source: Option<&Positions>,
@@ -145,7 +145,7 @@ impl PartitionSync {
 
     /// The sync of a cut-over. A further call reads only the new entries.
     ///
-    /// The round also carries individual and batch acknowledgements, unless the applications are running. It leaves the
+    /// The sync also carries individual and batch acknowledgements, unless the applications are running. It leaves the
     /// batches of the subscriptions that are in use alone, because reading them would disturb a consumer.
     pub async fn settle(
         &mut self,
