@@ -455,3 +455,50 @@ fn pair_continues_a_topic_that_is_newer_than_the_backup() {
         assert_eq!([count("west"), count("east")], [if has_early_producer { 20 } else { 15 }, 15]);
     }
 }
+
+#[test]
+fn refilled_region_rejoins_from_a_backup_that_has_no_cursor() {
+    let regions = Regions::new();
+    std::fs::remove_dir_all(regions.0.path().join("west")).expect("it exists");
+    regions.run("replicate --from east --to west --all --restore", 0);
+    regions.copy("west", "backup");
+    regions.send("orders", "east");
+    regions.copy("backup", "west");
+    std::fs::write(regions.0.path().join("lines"), "new\n").expect("there is room");
+    regions.run("publish --region west orders --input lines", 0);
+    regions.run("replicate --from west --to east --all", 1);
+    regions.run("rejoin --region west --remote east --yes", 0);
+    regions.run("replicate --from west --to east --all", 0);
+    assert_eq!(regions.orders("east"), 11);
+    regions.run("verify --from west --to east", 0);
+}
+
+#[test]
+fn region_rejoins_from_a_backup_that_is_older_than_the_refill_of_its_remote() {
+    let regions = Regions::new();
+    let publish = |region: &str, message: &str| {
+        std::fs::write(regions.0.path().join("lines"), message).expect("there is room");
+        regions.run(&format!("publish --region {region} orders --input lines"), 0);
+    };
+    let exchange = || {
+        regions.run("replicate --from west --to east --all", 0);
+        regions.run("replicate --from east --to west --all", 0);
+    };
+    publish("east", "kept");
+    exchange();
+    regions.copy("east", "backup");
+    publish("east", "lost");
+    exchange();
+    std::fs::remove_dir_all(regions.0.path().join("west")).expect("it exists");
+    regions.run("replicate --from east --to west --all --restore", 0);
+    exchange();
+
+    regions.copy("backup", "east");
+    publish("east", "new");
+    regions.run("resend --region west --remote east --yes", 0);
+    regions.run("rejoin --region east --remote west --yes", 0);
+    exchange();
+    let messages = |region| regions.run(&format!("consume --region {region} orders"), 0);
+    assert_eq!(messages("west"), "m\n".repeat(5) + "kept\nlost\nnew\n");
+    assert_eq!(messages("east"), "m\n".repeat(5) + "kept\nnew\n");
+}

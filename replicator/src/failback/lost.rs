@@ -111,6 +111,10 @@ impl LostEntries {
 }
 
 impl LostByOrigin {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&Arc<str>, &LostEntries)> {
+        self.0.iter().map(|((origin, _), lost)| (origin, lost))
+    }
+
     pub(crate) fn of(&self, origin: &str) -> impl Iterator<Item = &LostEntries> {
         self.0.iter().filter(move |(key, _)| *key.0 == *origin).map(|(_, lost)| lost)
     }

@@ -126,7 +126,11 @@ impl Handshake<'_> {
     /// messages, so the watermark does not reveal their loss. Call it unless the handshake is due.
     pub(crate) fn recheck(&self) -> Option<Recheck> {
         let (noticed, incarnation) = (Record::of(self.progress).lost, self.progress.incarnation);
-        let (has, had) = (&self.theirs?.marks, Record::had(self.progress));
+        let (has, mut had) = (&self.theirs?.marks, Record::had(self.progress));
+        // The remote has lowered these marks for a rejoin, and still has the copies.
+        for (origin, lost) in self.theirs?.lost.iter() {
+            had.lower(origin, lost.log, lost.last_kept);
+        }
         if has.includes(&had) {
             // An older backup of the remote can have more than the remote that it replaces.
             let is_untouched = self.watermark.is_none_or(|it| it.incarnation.0 < self.own_log());

@@ -84,7 +84,11 @@ impl CursorState {
         if progress.incarnation == 0 {
             return unchanged(Standing::New);
         }
-        if handshake.is_due() || theirs.is_some_and(|theirs| theirs.admit(local).is_err()) {
+        // The remote rejects an outdated cursor, so no handshake could adapt that one.
+        let is_outdated = version.is_gt() && received.watermark.is_some();
+        if (handshake.is_due() && !is_outdated)
+            || theirs.is_some_and(|theirs| theirs.admit(local).is_err())
+        {
             return unchanged(Standing::Restored);
         }
         // A rejected handshake reports too little to refute a conflict.
