@@ -85,6 +85,9 @@ async fn execute(
         sender.send_replace(json!({ "looked_at": done, "of": total }));
     });
     source::admit(admin, &command)?;
+    let is_stream =
+        matches!(command, Command::Publish { .. } | Command::Consume(_) | Command::Replicate(_));
+    let _stream = is_stream.then(|| owner.admit_stream()).transpose()?;
     Ok(match command {
         Command::Owner => report(OwnerInfo {
             region: owner.name().to_owned(),

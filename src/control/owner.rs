@@ -13,7 +13,7 @@ use georepl::{Misplaced, Region};
 use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::UnixListener;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::task::{JoinHandle, JoinSet};
 
 use super::failure::{Exit, Failure};
@@ -60,6 +60,7 @@ pub(crate) struct Owner {
     misplaced: watch::Sender<Option<Failure>>,
     listener: Mutex<Option<JoinHandle<()>>>,
     connections: Mutex<JoinSet<()>>,
+    streams: Semaphore,
 }
 
 impl Owner {
@@ -136,6 +137,7 @@ impl Owner {
             misplaced: watch::Sender::new(None),
             listener: Mutex::default(),
             connections: Mutex::default(),
+            streams: Semaphore::new(Clients::Streams.limit(Semaphore::MAX_PERMITS)),
         }
     }
 
@@ -157,6 +159,18 @@ impl Owner {
         let mut connections = self.connections.lock();
         while connections.try_join_next().is_some() {}
         connections.spawn((self.handler)(self.clone(), stream));
+    }
+
+    /// Admits a command that can stay connected without a limit, so that such commands leave descriptors for the others.
+    pub(super) fn admit_stream(&self) -> Result<SemaphorePermit<'_>, Failure> {
+        self.streams.try_acquire().map_err(|_| {
+            Failure::failed(format!(
+                "process {}, the owner of region {}, already serves as many publish, consume and replicate \
+                 commands as its limit on open files allows; end some of them, or raise its ulimit -n",
+                std::process::id(),
+                self.name()
+            ))
+        })
     }
 
     /// Ends the streaming commands, waits for the others, and closes the region.

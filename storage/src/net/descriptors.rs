@@ -2,7 +2,7 @@
 
 use rustix::process::{Resource, getrlimit};
 
-/// The connections that share one limit. Together they leave 7/16 of the descriptors to the storage, the outgoing
+/// The connections that share one limit. Together they leave 5/16 of the descriptors to the storage, the outgoing
 /// connections and the commands in progress.
 #[derive(Clone, Copy, Debug)]
 pub enum Clients {
@@ -14,6 +14,8 @@ pub enum Clients {
     Peers,
     /// The connections of the control socket that have sent nothing yet.
     Commands,
+    /// The commands that can wait without a limit: `publish`, `consume` and `replicate`.
+    Streams,
 }
 
 impl Clients {
@@ -22,7 +24,7 @@ impl Clients {
         let Some(open_files) = getrlimit(Resource::Nofile).current else { return wanted };
         let divisor = match self {
             Self::Http => 4,
-            Self::PeerHandshakes | Self::Peers => 8,
+            Self::PeerHandshakes | Self::Peers | Self::Streams => 8,
             Self::Commands => 16,
         };
         wanted.min(usize::try_from(open_files / divisor).unwrap_or(usize::MAX).max(1))
@@ -32,7 +34,7 @@ impl Clients {
         match self {
             Self::Http => "the HTTP server",
             Self::PeerHandshakes | Self::Peers => "the peer listener",
-            Self::Commands => "the control socket",
+            Self::Commands | Self::Streams => "the control socket",
         }
     }
 }

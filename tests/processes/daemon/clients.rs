@@ -1,11 +1,12 @@
 //! What the local clients of a daemon's listeners can get, and what they cannot take.
 
 use std::fs;
+use std::io::Read;
 use std::net::TcpStream;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use georepl_tests::daemon::{Daemon, LISTENER, TOKEN};
 
@@ -58,4 +59,29 @@ fn idle_clients_of_all_listeners_leave_descriptors_for_everything_else() {
     assert_eq!(east.read("orders", 3), lines(0..3));
     let log = east.log().join("\n");
     assert!(!log.contains("open files"), "{log}");
+}
+
+#[test]
+fn surplus_followers_are_refused_and_leave_descriptors_for_everything_else() {
+    let site = Site::new();
+    let (directory, region) = (site.beside("east"), site.region_of("east"));
+    fs::create_dir(&directory).unwrap();
+    fs::write(directory.join("georepl.toml"), config("east", "")).unwrap();
+    let mut limited = Command::new("prlimit");
+    limited.args(["--nofile=64", BINARY]);
+    let east = Daemon::start_through(limited, &directory, &[]);
+    east.publish("orders", &lines(0..1));
+
+    let follow = ["consume", "--region", &region, "orders", "--follow"];
+    let mut followers = Vec::from_iter((0..8).map(|_| {
+        let mut follower = crate::georepl(&follow).stdout(Stdio::piped()).spawn().unwrap();
+        follower.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+        follower
+    }));
+    assert!(crate::refusal(&run(&follow[..4]), 1).contains("ulimit -n"));
+    assert_eq!(east.http().send("GET /healthz").status, 200);
+    assert_ok(&run(&["topic", "list", "--region", &region]));
+    for follower in &mut followers {
+        follower.kill().and_then(|()| follower.wait()).unwrap();
+    }
 }
