@@ -122,7 +122,14 @@ fn takes_the_mirror(region: &Path, index: &str) -> bool {
 
 /// One rename switches the region from the old file to a synced copy. An old file elsewhere is added to `left`.
 fn move_file(region: &Path, name: &str, to: &Path, left: &mut Vec<PathBuf>) -> io::Result<PathBuf> {
-    DirectoryDisk::new(to).create()?;
+    if !to.exists() {
+        DirectoryDisk::new(to).create()?;
+        // Only root can change the owner, and only root has to.
+        let owner = fs::metadata(region)?;
+        let _ = fchown(File::open(to)?, Some(owner.uid()), Some(owner.gid()));
+    } else if !to.is_dir() {
+        return Err(io::ErrorKind::NotADirectory.into());
+    }
     let (region, to) = (region.canonicalize()?, to.canonicalize()?);
     let (path, target) = (region.join(name), to.join(name));
     let source = unless_missing(path.canonicalize())?;

@@ -68,4 +68,8 @@ fn file_that_root_creates_belongs_to_the_owner_of_the_region() {
     fs::remove_file(&mirror).unwrap();
     assert_ok(&site.on_west(&["status"]));
     assert_eq!(fs::metadata(mirror).unwrap().uid(), fs::metadata(west).unwrap().uid());
+
+    let disk = site.beside("disk");
+    assert_ok(&site.on_west(&["bookie", "move", "west-bookie-2", "--to", disk.to_str().unwrap()]));
+    assert_eq!(fs::metadata(disk).unwrap().uid(), fs::metadata(west).unwrap().uid());
 }
