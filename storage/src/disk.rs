@@ -120,7 +120,9 @@ impl DirectoryDisk {
     pub fn create(&self) -> io::Result<()> {
         let directory = std::path::absolute(&self.directory)?;
         let missing = directory.ancestors().take_while(|path| !path.exists()).count();
-        directory.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+        // A user who could write to a parent could replace the directory.
+        let parents = |parent| DirBuilder::new().recursive(true).mode(0o755).create(parent);
+        directory.parent().map_or(Ok(()), parents)?;
         DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
         directory
             .ancestors()

@@ -206,6 +206,30 @@ fn full_disk_is_emptied_by_a_retention_size_which_keeps_the_newest_messages() {
     assert!(before.ends_with(&after) && after.len() > 900_000, "{} bytes are left", after.len());
 }
 
+#[test]
+fn region_runs_without_a_second_disk_that_is_full_or_read_only() {
+    let site = Site::new();
+    fs::create_dir(site.beside("disk")).expect("there is room");
+    let script = r#"
+        cd "$1" && mount -t tmpfs -o size=12m none disk || exit 99
+        echo one | "$0" publish --region west orders >&2 || exit 99
+        "$0" bookie move --region west west-bookie-2 --to disk/georepl >&2 || exit 99
+        mount -o remount,ro disk || exit 99
+        echo two | "$0" publish --region west orders >&2 || exit 1
+        "$0" status --region west >&2 && exit 2
+        mount -o remount,rw disk && "$0" topic list --region west >&2 || exit 3
+        cat /dev/zero >disk/filler
+        for topic in a b c d e f orders; do echo three | "$0" publish --region west $topic >&2 || exit 4; done
+        rm disk/filler && "$0" topic list --region west >&2 && rm west/metadata.redb || exit 5
+        "$0" consume --region west orders
+    "#;
+    let Some(output) = with_mounts(script, &[site.beside("").to_str().expect("UTF-8")]) else {
+        return cannot_be_made("this machine lets nobody mount a small file system");
+    };
+    assert_ok(&output);
+    assert_eq!(stdout(&output), "one\ntwo\nthree\n");
+}
+
 /// Runs the binary as somebody who is nobody here. As root it is another user; else it is oneself.
 fn as_nobody(site: &Site, args: &[&str]) -> Option<Command> {
     let id = Command::new("id").arg("-u").output().expect("there is an id");
@@ -270,7 +294,7 @@ fn places_that_may_not_be_written_or_read_are_named() {
         };
         let output = status.output().expect("it runs");
         assert_eq!(output.status.code(), Some(code), "{path} {mode:o}: {output:?}");
-        let said = stderr(&output);
+        let said = stderr(&output) + &stdout(&output);
         assert!(said.contains(&named), "{path} {mode:o}: {output:?}");
         assert_eq!(said.contains("open the copy"), path == file("lock"), "{output:?}");
         assert!(said.to_lowercase().contains("permission denied"), "{path} {mode:o}: {output:?}");

@@ -161,6 +161,16 @@ fn renamed_original_keeps_its_links() {
 }
 
 #[test]
+fn restored_copy_that_links_to_a_newer_mirror_keeps_its_own_metadata() {
+    let site = copied_with_links("-a", true);
+    assert_ok(&publish(&site.west, &lines(5..10)));
+    fs::remove_dir_all(&site.west).and_then(|()| fs::rename(&site.east, &site.west)).expect("ours");
+    assert!(refusal(&site.on_west(&["status"]), 1).contains("remove that link"));
+    fs::remove_file(Path::new(&site.west).join(MIRROR)).expect("it is a link");
+    assert_eq!(consumed(&site.west), Ok(lines(0..5)));
+}
+
+#[test]
 fn copy_takes_the_links_of_an_original_that_is_gone_or_given_up() {
     for how in ["moved", "restored", "given up"] {
         let site = copied_with_links("-a", true);

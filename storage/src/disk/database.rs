@@ -237,6 +237,20 @@ impl DatabaseFile {
         loaded.map_err(|error| refusal(self.path(), self.spec.remedy, error))
     }
 
+    /// Reads every page from the disk again, and verifies its checksum. Blocks.
+    pub(crate) fn verify(&self) -> Result<(), OpenFileError> {
+        let verified = match &mut self.slot.write().access {
+            Access::Open(database) => guarded(|| match database.check_integrity()? {
+                true => Ok(()),
+                // The repair may have gone back to an earlier commit.
+                false => Err(redb::Error::Corrupted("it needed a repair".into())),
+            }),
+            // Reopening verifies it.
+            Access::Closed { .. } => Ok(()),
+        };
+        verified.map_err(|error| refusal(self.path(), self.spec.remedy, error))
+    }
+
     /// Applies a change as one: it is durable when this returns. After an error nothing of it may be taken for done, nor
     /// for not done. Blocks.
     pub(crate) fn change<R>(
@@ -374,6 +388,9 @@ impl DatabaseFile {
         let full = self.watch.full.swap(false, Ordering::Relaxed);
         match self.reopen(&mut slot) {
             Ok(()) if full => FileError::Full { file: self.path() },
+            _ if matches!(error, redb::Error::Corrupted(_)) => {
+                FileError::Damaged { file: self.path(), reason: error.to_string() }
+            }
             Ok(()) => self.failed(error),
             Err(error) => error,
         }

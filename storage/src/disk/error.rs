@@ -95,6 +95,18 @@ pub enum OpenFileError {
         /// The second file.
         mirror: PathBuf,
     },
+    /// The metadata's mirror is a symbolic link, and is newer than the file in the directory.
+    #[error(
+        "{} is older than the file that {} links to; if this directory was restored from a copy that kept its \
+         links, remove that link to return to the copy's state; if all bookies are newer too, move the older file away",
+        .file.display(), .mirror.display()
+    )]
+    OlderThanLink {
+        /// The older file.
+        file: PathBuf,
+        /// The link.
+        mirror: PathBuf,
+    },
     /// An I/O operation failed.
     #[error("{} cannot be opened: {reason}", .file.display())]
     Disk {
@@ -134,6 +146,9 @@ pub(crate) enum FileError {
     /// It, or what it is found by, lies elsewhere or nowhere. Changed all the same, where nobody will look for it.
     #[error("{} was removed or replaced; restore it", .missing.display())]
     Misplaced { missing: PathBuf },
+    /// The database has found its content corrupt.
+    #[error("{} is damaged ({reason})", .file.display())]
+    Damaged { file: PathBuf, reason: String },
     /// Anything else.
     #[error("{} failed: {reason}", .file.display())]
     Failed { file: PathBuf, reason: String },

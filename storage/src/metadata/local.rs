@@ -267,12 +267,12 @@ fn serve(
     loop {
         let door = queue.take_into(&mut operations, patience);
         if operations.is_empty() && door == Door::Closed {
-            return;
+            return mirror.scrub_if_due(state.content(), true);
         }
-        let counters = state.content().counters;
+        let before = state.content().counters.sum();
         operations.iter_mut().for_each(|operation| operation.apply(&mut state));
         let mut committed = Ok(());
-        if state.content().counters != counters {
+        if state.content().counters.sum() != before {
             committed = mirror.commit(state.content(), &state.changed_keys());
             patience = Patience::after_commit(operations.len());
         }
@@ -290,6 +290,7 @@ fn serve(
         for operation in operations.drain(..) {
             operation.respond(committed.as_ref().copied(), &mut state);
         }
+        mirror.scrub_if_due(state.content(), false);
     }
 }
 

@@ -477,6 +477,11 @@ fn cookie_key(id: &BookieId) -> String {
 
 impl From<FileError> for OpenBookieError {
     fn from(error: FileError) -> Self {
-        Self::Failed(error.to_string())
+        match error {
+            FileError::Damaged { file, reason } => {
+                OpenFileError::Damaged { file, reason, remedy: Remedy::Replicas }.into()
+            }
+            error => Self::Failed(error.to_string()),
+        }
     }
 }

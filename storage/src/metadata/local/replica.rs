@@ -8,7 +8,7 @@ use super::rows;
 use super::state::Content;
 use crate::disk::{
     Changed, DatabaseFile, Disk, FileError, FileSpec, OpenFileError, Presence, Remedy, Verify,
-    set_aside, truncate,
+    length_of, set_aside, truncate,
 };
 
 /// The tables are those of formats 3 and 4. A version that would write to only one file refuses this number.
@@ -19,7 +19,7 @@ const STORE_ID: &str = "store";
 const CACHE_BYTES: usize = 2 << 20;
 /// The delay before the next attempt to create a missing file.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
-/// With less free space, any failure of a file is taken for a full disk, where a new file would not help.
+/// With less free space, a disk counts as full.
 const FREE_BYTES_MIN: u64 = 1 << 20;
 
 /// A file that has passed all checks.
@@ -33,7 +33,7 @@ pub(super) struct Verified {
 pub(super) struct Replica {
     disk: Arc<dyn Disk>,
     name: &'static str,
-    /// None only while the disk has no valid file of this name, so no later opening can find an outdated one.
+    /// None while the store runs without this file.
     file: Option<DatabaseFile>,
     /// The keys in which the file may differ from the store's content.
     outdated: BTreeSet<String>,
@@ -48,13 +48,14 @@ impl Replica {
 
     /// Reads the whole file. None if it is missing or empty, or if its creation was interrupted.
     pub(super) fn verify(&self, presence: Presence) -> Result<Option<Verified>, OpenFileError> {
-        let file = match self.open(presence) {
-            Err(OpenFileError::Gone { .. }) => return Ok(None),
-            opened => opened?,
-        };
+        if length_of(&*self.disk, self.name)?.is_none_or(|length| length == 0) {
+            return Ok(None);
+        }
+        let file = self.open(presence)?;
         let store_id = file.meta(STORE_ID);
         if store_id.is_none() && file.meta("format").as_deref() == Some(FORMAT) {
-            return Ok(None);
+            drop(file);
+            return truncate(&*self.disk, self.name).map(|()| None);
         }
         let content = file.load(rows::read)?;
         Ok(Some(Verified { file, store_id, content }))
@@ -102,23 +103,24 @@ impl Replica {
         Some(committed.inspect(|()| self.outdated.clear()).and_then(|()| file.in_place()))
     }
 
-    /// Whether a failed commit is the fault of the file, and not of a full disk.
-    pub(super) fn is_at_fault(&self, error: &FileError) -> bool {
-        let is_full =
-            || self.disk.free_bytes_for(self.name).is_some_and(|free| free < FREE_BYTES_MIN);
-        match error {
-            FileError::Full { .. } => false,
-            FileError::Misplaced { .. } => true,
-            FileError::Failed { .. } => !is_full(),
+    pub(super) fn has_room(&self) -> bool {
+        self.disk.free_bytes_for(self.name).is_none_or(|free| free >= FREE_BYTES_MIN)
+    }
+
+    /// Describes the damage that the open file has suffered, if there is any.
+    pub(super) fn find_damage(&self) -> Option<String> {
+        match self.file.as_ref().filter(|file| file.in_place().is_ok())?.verify() {
+            Err(damage @ OpenFileError::Damaged { .. }) => Some(damage.cause()),
+            // The next commit meets any other failure again.
+            _ => None,
         }
     }
 
-    /// Sets the file aside. After an error, the replica still exists and fails every commit.
-    pub(super) fn remove(&mut self) -> Result<(), OpenFileError> {
-        self.file.iter().for_each(DatabaseFile::close);
-        set_aside(&*self.disk, self.name)?;
+    /// Stops using the file. Returns whether it was set aside, so that no opening can find it.
+    pub(super) fn drop_file(&mut self, cause: &str) -> bool {
+        tracing::warn!("writing a metadata file again: {cause}");
         (self.file, self.outdated) = (None, BTreeSet::new());
-        Ok(())
+        set_aside(&*self.disk, self.name).is_ok()
     }
 
     /// Whether the file is missing, and no attempt to create it has just failed.
@@ -127,7 +129,7 @@ impl Replica {
         !self.exists() && self.creation_failure.as_ref().is_none_or(has_waited)
     }
 
-    /// Writes a new file with the whole content.
+    /// Sets aside what is at the path, and writes a new file with the whole content.
     pub(super) fn create(
         &mut self,
         content: &Content,
@@ -140,20 +142,22 @@ impl Replica {
     }
 
     fn try_create(&mut self, content: &Content, store_id: &str) -> Result<(), OpenFileError> {
-        let file = self.open(Presence::MayBeNew).inspect_err(|_| {
-            // What a full disk has left of the file would fail the next attempt.
-            let _ = truncate(&*self.disk, self.name);
-        })?;
+        set_aside(&*self.disk, self.name)?;
         let fill = |transaction: &_| rows::write(transaction, content, content.keys.keys());
-        let filled = file.set_meta_with([(STORE_ID, store_id.into())], fill);
-        let file = self.file.insert(file);
-        let Err(error) = filled else { return Ok(()) };
-        // The commit may have succeeded, so the replica exists until its file is empty.
-        let path = file.path();
-        file.close();
-        truncate(&*self.disk, self.name)?;
-        self.file = None;
-        Err(OpenFileError::Disk { file: path, reason: error.to_string() })
+        let created = self.open(Presence::MayBeNew).and_then(|file| {
+            match file.set_meta_with([(STORE_ID, store_id.into())], fill) {
+                Ok(()) => Ok(file),
+                Err(error) => {
+                    Err(OpenFileError::Disk { file: file.path(), reason: error.to_string() })
+                }
+            }
+        });
+        if created.is_err() {
+            // An incomplete file takes space, and the next attempt would set it aside.
+            let _ = truncate(&*self.disk, self.name);
+        }
+        self.file = Some(created?);
+        Ok(())
     }
 
     /// Why there is no file.

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | `values` | path | version, digest, bytes |
 //! | `keys` | path | version |
-//! | `counters` | `version`, `ledger` | count, digest |
+//! | `counters` | `version`, `ledger`, `acknowledged` | count, digest |
 //!
 //! redb verifies its checksums only when the file opens. A commit can copy a page that was damaged later, and give it a
 //! valid checksum. The digests reveal such a changed row, and the redundant table `keys` reveals a hidden one.
@@ -47,7 +47,10 @@ pub(super) fn read(transaction: &ReadTransaction) -> Result<Content, redb::Error
         Some((count, digest)) if digest == digest_of(name, count, &[]) => Ok(count),
         _ => Err(corrupt(&format!("the counter {name}"))),
     };
-    content.counters = Counters { version: count("version")?, ledger: count("ledger")? };
+    // Formats 3 and 4 lack this counter.
+    let acknowledged = counters.get("acknowledged")?.map_or(Ok(0), |_| count("acknowledged"))?;
+    content.counters =
+        Counters { version: count("version")?, ledger: count("ledger")?, acknowledged };
     Ok(content)
 }
 
@@ -68,8 +71,9 @@ pub(super) fn write<'k>(
         }
     }
     let mut counters = transaction.open_table(COUNTERS)?;
-    let Counters { version, ledger } = content.counters;
-    for (name, count) in [("version", version), ("ledger", ledger)] {
+    let Counters { version, ledger, acknowledged } = content.counters;
+    for (name, count) in [("version", version), ("ledger", ledger), ("acknowledged", acknowledged)]
+    {
         counters.insert(name, (count, digest_of(name, count, &[])))?;
     }
     Ok(())

@@ -24,6 +24,8 @@ pub(super) struct Counters {
     pub(super) version: u64,
     /// The next ledger ID.
     pub(super) ledger: u64,
+    /// The [`sum`](Self::sum) of the previous successful commit. A crash leaves no file with a lower one.
+    pub(super) acknowledged: u64,
 }
 
 impl Counters {
@@ -70,6 +72,7 @@ impl State {
     }
 
     pub(super) fn keep(&mut self) {
+        self.content.counters.acknowledged = self.content.counters.sum();
         self.changes = Vec::new();
     }
 

@@ -198,3 +198,34 @@ async fn store_whose_mirror_cannot_be_created_works_and_says_so() {
     std::fs::remove_file(disk.locate(METADATA_FILES[0])).expect("it exists");
     assert!(open().await.get("a").await.expect("a read").is_some());
 }
+
+#[test]
+fn scrub_rewrites_the_files_that_were_damaged_while_they_were_open() {
+    use std::os::unix::fs::FileExt;
+
+    for damaged in [&METADATA_FILES[..1], &METADATA_FILES[1..], &METADATA_FILES[..]] {
+        let directory = tempfile::tempdir().expect("a directory for the test");
+        let disk: Arc<dyn Disk> = Arc::new(crate::disk::DirectoryDisk::new(directory.path()));
+        let (mut mirror, content) = Mirror::open(&disk, Presence::MayBeNew).expect("an empty disk");
+        let mut state = State::new(content);
+        state.put("a", b"1", Expected::Absent).expect("absent");
+        mirror.commit(state.content(), &state.changed_keys()).expect("the disk works");
+        mirror.scrub(state.content());
+        assert_eq!(directory.path().read_dir().expect("it exists").count(), 2, "no false alarm");
+
+        for name in damaged {
+            let file =
+                std::fs::File::options().write(true).open(disk.locate(name)).expect("it exists");
+            let length = file.metadata().expect("it exists").len() as usize;
+            file.write_all_at(&vec![7; length - PAGE_BYTES], PAGE_BYTES as u64)
+                .expect("it is writable");
+        }
+        mirror.scrub(state.content());
+        drop(mirror);
+        for name in METADATA_FILES {
+            let verified = replica::Replica::new(disk.clone(), name).verify(Presence::MustExist);
+            let keys = verified.expect("it is intact").expect("it is complete").content.keys;
+            assert_eq!(keys, state.content().keys, "{damaged:?}");
+        }
+    }
+}
