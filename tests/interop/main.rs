@@ -128,8 +128,9 @@ async fn replaced(writer: &LedgerWriter, lost: &str) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    let replaced = tokio::time::timeout(ANSWERED_WITHIN, replaced).await;
-    replaced.unwrap_or_else(|_| panic!("{lost} is still a member"));
+    // A writer that gets no error gives the bookie up only after its own request timeout.
+    let replaced = tokio::time::timeout(3 * ANSWERED_WITHIN, replaced).await;
+    replaced.unwrap_or_else(|_| panic!("{lost} is still a member: {:?}", writer.metadata()));
 }
 
 /// Where BookKeeper keeps the record of a ledger whose id is below 10,000.
