@@ -49,7 +49,7 @@ pub struct Comparison {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Strays {
     pub(super) incarnation: Option<u64>,
-    /// Their first and last position at the remote.
+    /// The first and the last position of these copies at the remote.
     first: Position,
     last: Position,
 }

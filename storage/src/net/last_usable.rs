@@ -24,7 +24,7 @@ impl<T: Clone> LastUsable<T> {
     /// The value that was just read, or else the previous one. `of` names its user in a warning.
     ///
     /// # Errors
-    /// That of `read`, if there has never been a value.
+    /// The error of `read`, if there has never been a value.
     pub fn update<E: Display>(&self, of: &str, read: Result<T, E>) -> Result<T, E> {
         match read {
             Ok(value) => {

@@ -45,7 +45,7 @@ fn what_was_stored_is_found_without_one_bookie_and_greater_losses_are_refused_by
         files.iter().for_each(|file| std::fs::remove_file(path.join(file)).unwrap());
         let refused = opened(&path, async |_| ()).unwrap_err().to_string();
         assert!(refused.contains(files[0]), "{refused}");
-        assert!(!path.join(files[0]).exists(), "nothing is begun in its place");
+        assert!(!path.join(files[0]).exists(), "no file is created in its place");
     }
 }
 

@@ -57,7 +57,7 @@ fn history_of(sources: &BTreeMap<Arc<str>, Known>) -> History {
 impl EmbeddedTopic {
     /// Gives an unused cursor a new incarnation if its `remote` has refilled this topic without giving it a log ID.
     ///
-    /// That remote still has the watermark of the lost topic, and would report that the source lost data. The remote has
+    /// `remote` still has the watermark of the lost topic, and would report that the source lost data. The remote has
     /// every restored message, and every local one is new. The incarnation is the time of the restore: higher than
     /// earlier ones, and the same for a cursor that is created again.
     ///

@@ -18,7 +18,7 @@ const SKEW_MAX_MS: u64 = 15 * 60 * 1_000;
 pub(super) struct Sample {
     /// When a client had last asked for messages, or any time from then until the look. It is 0 after an unload.
     flow_ms: u64,
-    /// That time is by georepl's own clock.
+    /// Whether `flow_ms` is by georepl's own clock.
     is_local: bool,
     /// The topic's open ledger.
     ledger: Option<LedgerId>,

@@ -16,7 +16,7 @@ use crate::verify::scan::{stored_ms, summarize};
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct LeftOut {
     pub(super) last: Option<Position>,
-    /// Those that a cursor at `earliest` would send.
+    /// The left-out entries that a cursor at `earliest` would send.
     pub(super) due: Lacking,
 }
 

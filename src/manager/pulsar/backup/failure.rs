@@ -1,6 +1,6 @@
 //! The wording of a backup's failures.
 //!
-//! They cross the control socket as text, so each message contains its failure's wording.
+//! The failures cross the control socket as text, so each message contains its failure's wording.
 
 use std::fmt;
 
