@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
 use georepl_storage::MetadataServiceUri;
+use parking_lot::Mutex;
 use serde_json::Value;
 use tempfile::TempDir;
 pub use zookeeper_client as zk;
@@ -14,6 +15,8 @@ pub use zookeeper_client as zk;
 pub struct Servers {
     script: PathBuf,
     dir: TempDir,
+    /// The output of `rig env`, until another command may have changed it.
+    variables: Mutex<Option<String>>,
 }
 
 /// A running cluster of Apache BookKeeper and ZooKeeper.
@@ -37,12 +40,10 @@ impl Servers {
     /// If they cannot be started.
     #[must_use]
     pub fn up(rig: &str, options: &[&str]) -> Self {
-        // The rig itself reports a missing JDK.
-        let has_maven = Command::new("mvn").arg("-version").output().is_ok();
-        assert!(has_maven, "no mvn: install Maven");
         let dir = tempfile::tempdir().expect("there is room for temporary files");
         let script = [env!("CARGO_MANIFEST_DIR"), "rig", rig, "rig"].iter().collect();
-        let (servers, owner) = (Self { script, dir }, std::process::id().to_string());
+        let servers = Self { script, dir, variables: Mutex::default() };
+        let owner = std::process::id().to_string();
         servers.run(&[&["up", "--owner", &owner], options].concat());
         servers
     }
@@ -53,7 +54,9 @@ impl Servers {
     /// If there is none of this name.
     #[must_use]
     pub fn variable(&self, name: &str) -> String {
-        let all = self.run(&["env"]);
+        let cached = self.variables.lock().clone();
+        let all = cached.unwrap_or_else(|| self.run(&["env"]));
+        *self.variables.lock() = Some(all.clone());
         let value = all.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
         value.unwrap_or_else(|| panic!("no {name} in {all}")).to_owned()
     }
@@ -78,6 +81,7 @@ impl Servers {
     /// All that it has said.
     pub fn try_run(&self, arguments: &[&str]) -> Result<String, String> {
         let output = self.command(arguments).output().expect("coreutils and bash are there");
+        *self.variables.lock() = None;
         let said = String::from_utf8_lossy(&output.stdout).into_owned();
         if output.status.success() {
             return Ok(said);

@@ -1,4 +1,6 @@
 import com.fasterxml.jackson.databind.ObjectMapper;
+import io.netty.util.HashedWheelTimer;
+import io.netty.util.Timer;
 import java.io.BufferedReader;
 import java.io.Closeable;
 import java.io.InputStreamReader;
@@ -15,8 +17,11 @@ import java.util.TreeMap;
 import java.util.concurrent.TimeUnit;
 import org.apache.pulsar.client.admin.PulsarAdmin;
 import org.apache.pulsar.client.api.AuthenticationFactory;
+import org.apache.pulsar.client.api.ClientBuilder;
 import org.apache.pulsar.client.api.PulsarClient;
 import org.apache.pulsar.client.api.transaction.Transaction;
+import org.apache.pulsar.client.impl.ClientBuilderImpl;
+import org.apache.pulsar.client.impl.PulsarClientImpl;
 
 /** The official Java client: {@code DIR COMMAND …}, where DIR has the clusters. Answers are lines of JSON. */
 public final class Tool {
@@ -53,6 +58,7 @@ public final class Tool {
             A producer or a consumer logs in as a superuser, unless its cluster is written ROLE@CLUSTER.
             """;
     private static final ObjectMapper JSON = new ObjectMapper();
+    private static final Timer TIMER = new HashedWheelTimer(Cluster.TICK_MS, TimeUnit.MILLISECONDS);
 
     final Path dir;
     private final Map<String, PulsarClient> clients = new TreeMap<>();
@@ -153,8 +159,8 @@ public final class Tool {
     private String begin(String cluster, String topic, Options options) throws Exception {
         PulsarClient client = transactionClients.get(cluster);
         if (client == null) {
-            client = PulsarClient.builder().serviceUrl("pulsar://127.0.0.1:" + port(cluster, "broker"))
-                    .authentication(AuthenticationFactory.token(() -> own())).enableTransaction(true).build();
+            client = build(PulsarClient.builder().serviceUrl("pulsar://127.0.0.1:" + port(cluster, "broker"))
+                    .authentication(AuthenticationFactory.token(() -> own())).enableTransaction(true));
             transactionClients.put(cluster, client);
         }
         Transaction transaction = client.newTransaction().withTransactionTimeout(1, TimeUnit.HOURS).build().get();
@@ -189,10 +195,15 @@ public final class Tool {
             String role = at < 0 ? Cluster.ADMIN : cluster.substring(0, at);
             String url = name.contains("://") ? name : "pulsar://127.0.0.1:" + port(name, "broker");
             String token = Cluster.token(dir.resolve("secret"), role, Optional.empty());
-            known = PulsarClient.builder().serviceUrl(url).authentication(AuthenticationFactory.token(token)).build();
+            known = build(PulsarClient.builder().serviceUrl(url).authentication(AuthenticationFactory.token(token)));
             clients.put(cluster, known);
         }
         return known;
+    }
+
+    /** All clients share one timer. */
+    private static PulsarClient build(ClientBuilder builder) throws Exception {
+        return PulsarClientImpl.builder().conf(((ClientBuilderImpl) builder).getClientConfigurationData()).timer(TIMER).build();
     }
 
     PulsarAdmin admin(String cluster) throws Exception {
