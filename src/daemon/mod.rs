@@ -16,6 +16,8 @@ mod settings;
 mod stalls;
 mod standbys;
 mod watch;
+#[cfg(target_os = "linux")]
+mod writer;
 
 use futures::future::OptionFuture;
 use georepl::Error;

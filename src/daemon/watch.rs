@@ -12,6 +12,8 @@ use sha2::{Digest, Sha256};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
+#[cfg(target_os = "linux")]
+use super::writer::Writer;
 use crate::config::file::Config;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -25,13 +27,22 @@ pub(super) struct Watch {
     loaded: Digests,
     /// The last reading.
     seen: Digests,
+    /// Of the configuration file. A node may have no inotify instance left, and Kubernetes needs none.
+    #[cfg(target_os = "linux")]
+    writer: Option<Writer>,
 }
 
 impl Watch {
     /// Call it before the file is loaded, so that no change falls between the two.
     pub(super) fn new(path: &Path) -> Self {
         let loaded = read(path);
-        Self { path: path.to_owned(), seen: loaded.clone(), loaded }
+        Self {
+            path: path.to_owned(),
+            seen: loaded.clone(),
+            loaded,
+            #[cfg(target_os = "linux")]
+            writer: Writer::of(path).ok(),
+        }
     }
 
     /// Waits for a change, and returns the changed files. It is cancel-safe.
@@ -46,8 +57,13 @@ impl Watch {
         }
     }
 
-    /// A change counts once two readings agree, because a half-written file can be valid.
+    /// A half-written file can be valid. So a change counts once its writer has closed the file and two readings agree.
     fn observe(&mut self, digests: Digests) -> Option<Vec<PathBuf>> {
+        #[cfg(target_os = "linux")]
+        if self.writer.as_mut().is_some_and(Writer::is_writing) {
+            self.seen.clear();
+            return None;
+        }
         let is_stable = std::mem::replace(&mut self.seen, digests) == self.seen;
         if !is_stable || self.seen == self.loaded {
             return None;
@@ -86,6 +102,31 @@ mod tests {
             usize::from(watch.observe(read(&path)).is_some())
         });
         assert_eq!(changes, [0, 0, 0, 0, 1, 0, 0, 0, 0]);
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn file_is_not_loaded_while_its_writer_stalls() {
+        use std::io::Write;
+
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("g.toml");
+        fs::write(&path, "old").unwrap();
+        let mut watch = Watch::new(&path);
+        let mut changes = || (0..5).filter_map(|_| watch.observe(read(&path))).count();
+        for is_created_again in [false, true] {
+            if is_created_again {
+                fs::remove_file(&path).unwrap();
+            }
+            let mut file = fs::File::create(&path).unwrap();
+            write!(file, "half").unwrap();
+            fs::write(directory.path().join("other"), "closed").unwrap();
+            assert_eq!(changes(), 0);
+            write!(file, " and {is_created_again}").unwrap();
+            drop(file);
+            // A child that another test has just forked may hold the descriptor for a moment.
+            georepl_tests::daemon::until("the change", || (changes() == 1).then_some(()));
+        }
     }
 
     #[test]
