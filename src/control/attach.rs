@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use georepl::__private::quote;
 use georepl::{ClusterError, MissingBookie, OpenRegionError, Region, RegionBuilder};
+use georepl_storage::{OpenBookieError, OpenFileError};
 use tokio::net::UnixStream;
 
 use super::client::ask;
@@ -166,11 +167,26 @@ async fn open_cluster(cluster: &Cluster, builder: RegionBuilder) -> Result<Regio
 /// What to do about a region that has too few bookies to open.
 fn recovery_steps(directory: &Path, lacking: usize, missing: &[MissingBookie]) -> String {
     let at = quote(&directory.to_string_lossy());
-    let names: Vec<_> = missing.iter().map(|missing| missing.bookie.to_string()).collect();
+    let lost = missing.iter().filter(|missing| !has_intact_files(&missing.error));
+    let names: Vec<_> = lost.map(|missing| missing.bookie.to_string()).collect();
+    if names.len() < lacking {
+        return "free space if the disk is full, or remove the other cause, and try again".into();
+    }
     let bookies = if lacking == 1 { "bookie" } else { "bookies" };
     format!(
-        "restore the files that were only moved, and free space if the disk is full; if they are lost, \
+        "restore the files that were only moved; if they are lost, \
          renew {lacking} {bookies} out of {}: georepl bookie renew --region {at} BOOKIE",
         names.join(", ")
+    )
+}
+
+/// Whether the cause is outside the bookie's files, such as a full disk. A renewal would discard its entries for nothing.
+const fn has_intact_files(error: &OpenBookieError) -> bool {
+    matches!(
+        error,
+        OpenBookieError::Failed(_)
+            | OpenBookieError::Metadata(_)
+            | OpenBookieError::NoThreads { .. }
+            | OpenBookieError::File(OpenFileError::NoThread { .. })
     )
 }

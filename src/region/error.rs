@@ -10,7 +10,7 @@ use georepl_storage::{
 
 /// A bookie that could not be opened. The region may run without it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("bookie {bookie} is missing: {error}")]
+#[error("bookie {bookie} did not open: {error}")]
 pub struct MissingBookie {
     /// The bookie.
     pub bookie: BookieId,

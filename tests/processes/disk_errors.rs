@@ -150,6 +150,24 @@ fn full_disk_fails_publishers_and_has_space_again() {
 }
 
 #[test]
+fn disk_that_another_program_has_filled_is_no_reason_to_renew_a_bookie() {
+    let site = Site::new();
+    fs::create_dir(site.beside("disk")).expect("there is room");
+    let script = r#"
+        cd "$1" && mount -t tmpfs -o size=24m none disk || exit 99
+        seq 100 | "$0" publish --region disk/west orders >&2 || exit 99
+        cat /dev/zero >disk/other
+        "$0" consume --region disk/west orders >/dev/null
+        rm disk/other && "$0" consume --region disk/west orders
+    "#;
+    let Some(output) = with_mounts(script, &[site.beside("").to_str().expect("UTF-8")]) else {
+        return cannot_be_made("this machine lets nobody mount a small file system");
+    };
+    assert!(!stderr(&output).contains("renew"), "{output:?}");
+    assert_eq!(stdout(&output).lines().count(), 100, "{output:?}");
+}
+
+#[test]
 fn full_disk_is_emptied_by_deleting_a_topic() {
     let site = Site::new();
     fs::write(site.beside("input"), text(&long_lines(0..20_000))).expect("there is room");
