@@ -241,6 +241,7 @@ fn migrated(clusters: &Clusters, role: Role) -> Migration<'_> {
 }
 
 #[test]
+#[ignore = "slow: .ci/full releases"]
 fn from_4_0_to_4_0_and_back() {
     migrated(&LTS, Role::TenantAdmin).move_back();
 }
