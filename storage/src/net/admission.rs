@@ -17,6 +17,9 @@ const GRACE: Duration = Duration::from_secs(1);
 /// The least [`GRACE`] of a listener that has fewer places than it wants.
 const GRACE_MIN: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The newest connection keeps trusted ones from being evicted until it has authenticated. A full listener therefore
+/// admits one client per interval, and a health check waits behind the others.
+const EVICTION_INTERVAL: Duration = Duration::from_millis(2);
 /// The least time between two warnings that `accept` fails.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -96,7 +99,8 @@ impl Admission {
             if self.free.available_permits() == 0 {
                 self.evict();
             }
-            if let Ok(permit) = timeout(POLL_INTERVAL, self.free.clone().acquire_owned()).await {
+            if let Ok(permit) = timeout(EVICTION_INTERVAL, self.free.clone().acquire_owned()).await
+            {
                 break permit.expect("the semaphore is never closed");
             }
         };
@@ -173,6 +177,19 @@ mod tests {
         assert!(start.elapsed() >= GRACE);
         let _second = replace(trusted).await.unwrap();
         assert!(replace(busy).await.is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn queue_of_clients_that_authenticate_and_wait_moves_quickly() {
+        let (admission, start) = (Admission::with_places(Clients::Http, 512, 512), Instant::now());
+        for _ in 0..1_000 {
+            let ticket = admission.admit().await;
+            tokio::spawn(async move {
+                ticket.trust();
+                ticket.evicted().await;
+            });
+        }
+        assert!(start.elapsed() < 3 * GRACE, "{:?}", start.elapsed());
     }
 
     #[tokio::test(start_paused = true)]
