@@ -81,9 +81,13 @@ impl Region {
         }
         // A copy of a region may take its own copies of the files that it shares with the original.
         let (mut moved, is_original) = (MovedBookie::default(), held.check_links().is_ok());
+        if is_original {
+            // The copies keep their permissions, and a link to the mirror ends this step.
+            held.make_private_once();
+        }
         let mut names =
             Vec::from(["redb", "entries"].map(|kind| format!("bookie-{bookie}.{kind}")));
-        if takes_the_mirror(directory, &names[0]) {
+        if takes_the_mirror(directory, &names[0], to) {
             // The mirror moves first, because it is no longer beside the bookie once the index has moved.
             names.insert(0, METADATA_FILES[1].into());
         }
@@ -113,8 +117,12 @@ impl Region {
     }
 }
 
-/// Whether the metadata's mirror is in the region's directory, or in that of the bookie's index.
-fn takes_the_mirror(region: &Path, index: &str) -> bool {
+/// Whether the metadata's mirror is in the region's directory, or in that of the bookie's index. A region that has no
+/// mirror, such as one from 0.1.5, creates it at the destination when it next opens.
+fn takes_the_mirror(region: &Path, index: &str, to: &Path) -> bool {
+    if region.join(METADATA_FILES[1]).symlink_metadata().is_err() {
+        return !to.join(METADATA_FILES[1]).exists();
+    }
     let directory_of = |name| Some(region.join(name).canonicalize().ok()?.parent()?.to_owned());
     let mirror = directory_of(METADATA_FILES[1]);
     mirror.is_some() && [region.canonicalize().ok(), directory_of(index)].contains(&mirror)

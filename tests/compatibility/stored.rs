@@ -175,3 +175,14 @@ fn migrated_region_survives_the_loss_of_its_original_metadata_file() {
         assert_eq!(regions.stdout("consume --region west orders"), messages);
     }
 }
+
+#[test]
+fn bookie_move_before_the_first_opening_takes_the_mirror_along() {
+    let regions = Regions::last();
+    let messages = Regions::last().stdout("consume --region west orders");
+    regions.stdout("bookie move --region west west-bookie-1 --to disk");
+    regions.stdout("ledger check --region west");
+    assert!(regions.0.path().join("disk/metadata-mirror.redb").is_file());
+    std::fs::remove_file(regions.0.path().join("west/metadata.redb")).unwrap();
+    assert_eq!(regions.stdout("consume --region west orders"), messages);
+}
