@@ -286,7 +286,9 @@ async fn execute(
         Command::TrimTopic { topic } => {
             let mut what = format!("deleted {}", counted(admin.trim(&topic).await?, "ledger"));
             if admin.bookies().iter().any(|it| it.state == BookieState::ReadOnly) {
-                what += "; a bookie is still read-only; free disk space, or shorten a retention";
+                what += "; a bookie is still read-only; free disk space, or shorten a retention; only whole \
+                         ledgers are deleted, so a topic with one large ledger needs --size 0, which deletes \
+                         all its consumed messages";
             }
             report(Changed { topic, what })
         }
